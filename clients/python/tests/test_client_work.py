@@ -3,6 +3,7 @@
 import _thread
 import asyncio
 import contextlib
+import contextvars
 import gc
 import logging
 import os
@@ -397,6 +398,78 @@ class AsyncioTest(WorkCase):
             self.assertIsNone(stop())
 
         await self.aio.run("k", work)
+
+
+class CloseTest(WorkCase):
+    """`close` and the locks of `with` blocks."""
+
+    def close_in_thread(self) -> threading.Thread:
+        closing = threading.Thread(target=self.client.close)
+        closing.start()
+        self.addCleanup(closing.join)
+        return closing
+
+    def test_a_block_keeps_its_lock_but_a_bare_handle_does_not(self) -> None:
+        self.client.lock("bare")
+        with self.client.lock("k") as lock:
+            with self.client.lock("k", reentrant=True):
+                closing = self.close_in_thread()
+                self.assertEqual(lock.lost().reason, "CLOSED")
+            self.other.lock("bare", wait_timeout=BOUND_SECONDS)
+            self.assertTrue(self.is_taken() and closing.is_alive())
+        self.assertFalse(self.is_taken())
+
+    def test_a_job_that_was_told_records_no_success(self) -> None:
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+            with self.client.lock("k", once="1") as lock:
+                self.close_in_thread()
+                lock.lost()
+        self.other.lock("k", once="1", wait_timeout=0)
+
+    async def test_a_decorated_coroutine_keeps_its_lock(self) -> None:
+        is_told = threading.Event()
+
+        @self.client.locked("k", on_lost=lambda _: is_told.set())
+        async def coroutine() -> None:
+            self.close_in_thread()
+            await asyncio.to_thread(is_told.wait)
+            self.other.lock("bare", wait_timeout=BOUND_SECONDS)
+            self.assertTrue(self.is_taken())
+
+        self.client.lock("bare")
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+            await coroutine()
+        self.assertFalse(self.is_taken())
+
+    async def test_a_block_that_outlasts_close_reports_the_loss(self) -> None:
+        self.enterContext(mock.patch("ticketlock._client.CLOSE_SECONDS", 0.2))
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+            with self.client.lock("a"):
+                self.close_in_thread().join()
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+            async with self.aio.lock("b"):
+                await contextvars.Context().run(asyncio.create_task, self.aio.close())
+        self.assertTrue(self.is_taken("a") and self.is_taken("b"))
+
+    async def test_close_inside_a_block_leaves_the_release_to_its_exit(self) -> None:
+        self.enterContext(mock.patch("ticketlock._client.CLOSE_SECONDS", 600))
+        with self.client.lock("a"):
+            self.client.close()
+            self.assertTrue(self.is_taken("a"))
+        async with self.aio.lock("b"):
+            await asyncio.wait_for(self.aio.close(), BOUND_SECONDS)
+            self.assertTrue(self.is_taken("b"))
+        self.assertFalse(self.is_taken("a") or self.is_taken("b"))
+
+    async def test_no_block_begins_with_a_lock_that_close_has_released(self) -> None:
+        lock, aio_lock = self.client.lock("a"), await self.aio.lock("b")
+        self.client.close()
+        await self.aio.close()
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"), lock:
+            never()
+        with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
+            async with aio_lock:
+                never()
 
 
 class EarlyLossTest(WorkCase):

@@ -18,7 +18,7 @@ from typing import Any
 import ticketlock
 import ticketlock.aio
 
-METHODS = {"run": "run", "many": "run_many", "lead": "lead"}
+METHODS = {"run": "run", "many": "run_many", "lead": "lead", "with": "lock"}
 TIMES = {
     "ttl": "ttl",
     "wait": "wait_timeout",
@@ -61,7 +61,7 @@ class Call:
         self.inside = self.options.pop("inside", None)
         self.via = self.options.pop("via", None)
         self.escalates = self.options.pop("escalate", False)
-        # `return`, `fail`, `succeed`, or a nested call.
+        # `return`, `fail`, `succeed`, `close_in`, or a nested call.
         self.orders: queue.Queue[str | Call] = queue.Queue()
         self.cancel = threading.Event()
         self.is_told = False
@@ -146,14 +146,23 @@ class BlockingAgent:
                 while (order := call.next_order(stop)) != "return":
                     if order == "succeed":
                         return held.unlock(success=True)
-                    self.perform(order)
+                    if order == "close_in":
+                        client.close()
+                        report("closed")
+                    else:
+                        self.perform(order)
 
         client = self.client
         if call.via:
             client = ticketlock.Client(f"http://{call.via}")
         with call.reporting_result():
             method = getattr(client, call.method)
-            method(call.keys, work, cancel=call.cancel, **call.options)
+            if call.method == "lock":
+                lost = threading.Event()
+                with method(call.keys, on_lost=lambda _: lost.set()) as lock:
+                    work(lock, lost)
+            else:
+                method(call.keys, work, cancel=call.cancel, **call.options)
 
 
 class AsyncioAgent:
@@ -178,14 +187,23 @@ class AsyncioAgent:
                 while (order := await next_order()) != "return":
                     if order == "succeed":
                         return await held.unlock(success=True)
-                    await self.perform(order)
+                    if order == "close_in":
+                        await client.close()
+                        report("closed")
+                    else:
+                        await self.perform(order)
 
         client = self.client
         if call.via:
             client = ticketlock.aio.Client(f"http://{call.via}")
         with call.reporting_result():
             method = getattr(client, call.method)
-            await method(call.keys, work, **call.options)
+            if call.method == "lock":
+                lost = asyncio.Event()
+                async with method(call.keys, on_lost=lambda _: lost.set()) as lock:
+                    await work(lock, lost)
+            else:
+                await method(call.keys, work, **call.options)
 
 
 async def main() -> None:
@@ -199,7 +217,7 @@ async def main() -> None:
                 closing.add_done_callback(lambda _: report("closed"))
             case ["cancel", name]:
                 agent.cancel(calls[name])
-            case ["return" | "fail" | "succeed" as order, name]:
+            case ["return" | "fail" | "succeed" | "close_in" as order, name]:
                 calls[name].orders.put(order)
             case words:
                 call = Call(*words)

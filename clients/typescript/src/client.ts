@@ -323,7 +323,7 @@ export class Client {
    *
    * Even if the callback returns normally, the call can throw:
    *
-   * - `LockLost`: while the callback ran, the lock was lost or `Client.close` released it.
+   * - `LockLost`: while the callback ran, the lock was lost or the client was closed.
    * - `Unavailable`: no server acknowledged the success. Only with the `once`, `sequence` or `recordRun` option.
    */
   withLock<T>(key: string, work: Work<T>): Promise<T>;
@@ -358,7 +358,10 @@ export class Client {
     const { lock } = hold;
     let result: T;
     try {
+      // The client can be closed between the grant and this point.
+      lock.checkNotClosed();
       result = await inScope(scope, () => work(lock));
+      lock.checkNotClosed();
     } catch (error) {
       // The callback's error is more informative than an unlock error.
       await hold
@@ -371,7 +374,6 @@ export class Client {
       release = release.catch(ignoreUnavailable);
     }
     await release;
-    lock.checkNotClosed();
     return result;
   }
 
@@ -441,8 +443,9 @@ export class Client {
   /**
    * Shuts down the client: releases its locks and closes its connections. Waits at most 5 s.
    *
-   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany` or `lead` callback is released
-   * only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it expire.
+   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany`, `lead` or `withLock` callback
+   * is released only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it
+   * expire. A `close` inside a `withLock` callback does not wait for that callback.
    */
   close(): Promise<void> {
     return this[DISPATCHER].close();

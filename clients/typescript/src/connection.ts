@@ -14,7 +14,7 @@ import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type CallHeaders, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
 import { Stalls } from "./stalls.js";
-import type { Delivery } from "./ticket.js";
+import type { Delivery, Observer } from "./ticket.js";
 import { describeRejection, explainRejection } from "./tokens.js";
 import {
   endedEarly,
@@ -76,7 +76,7 @@ export class Connection {
   private postponed: Delivery[] = [];
   /** The requests whose denials were held back. `tokenFunction` may return a new token every time, so each request gets only one retry. */
   private readonly denied = new WeakSet<object>();
-  private onEmpty: (() => void)[] = [];
+  private readonly onEmpty = new Map<() => void, ReadonlySet<Observer>>();
 
   constructor(
     readonly session: Session,
@@ -102,10 +102,10 @@ export class Connection {
     this.stream?.transport.sendNow(method, this.stream.headers, request);
   }
 
-  /** Waits until the session has no requests, locks or pending unlocks. */
-  emptied(): Promise<void> {
+  /** Waits until the session has no requests, locks or pending unlocks, other than those of `ignored`. */
+  emptied(ignored: ReadonlySet<Observer> = new Set()): Promise<void> {
     this.wake();
-    return new Promise((resolve) => this.onEmpty.push(resolve));
+    return new Promise((resolve) => this.onEmpty.set(resolve, ignored));
   }
 
   close(): void {
@@ -170,8 +170,9 @@ export class Connection {
       }
       notifications.forEach(notify);
     }
-    if (this.onEmpty.length > 0 && this.session.isEmpty) {
-      for (const resolve of this.onEmpty.splice(0)) {
+    for (const [resolve, ignored] of this.onEmpty) {
+      if (this.session.hasOnly(ignored)) {
+        this.onEmpty.delete(resolve);
         resolve();
       }
     }

@@ -22,6 +22,7 @@ import { RETRY_MS } from "./servers.js";
 import {
   currentScope,
   enclosingKeys,
+  enclosingLocks,
   findHold,
   toEnclosing,
 } from "./scopes.js";
@@ -39,6 +40,8 @@ export class Dispatcher {
   /** The `run`, `runMany` and `lead` calls in progress. */
   private readonly running = new Set<Cancellation>();
   private closing: Promise<void> | undefined;
+  /** The locks of the callbacks that have called `close`. */
+  private readonly locksInClose = new Set<Lock>();
 
   constructor(
     private readonly owner: Owner,
@@ -164,12 +167,7 @@ export class Dispatcher {
   close(): Promise<void> {
     // Order: set `closing` before aborting any signal, so that abort listeners see a closed client.
     this.closing ??= Promise.resolve().then(async () => {
-      const connections = this.partitions.all.flatMap(
-        (partition) => partition.connections,
-      );
-      const emptied = connections.map((connection) => connection.emptied());
-      const ended = [...this.running].map((call) => call.disposed());
-      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
+      await endsWithin(this.drained(), LEAVE_MS);
       this.owner.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
@@ -183,7 +181,23 @@ export class Dispatcher {
       cancellation.onClientClosed();
     }
     this.owner.locks.forEach((lock) => lock.onClientClosed());
-    return this.closing;
+
+    const own = enclosingLocks(this);
+    if (own.length === 0) {
+      return this.closing;
+    }
+    // A callback cannot wait for itself. The closing finishes in the background, once it has exited and released its lock.
+    own.forEach((lock) => this.locksInClose.add(lock));
+    return Promise.race([this.closing, this.drained(this.locksInClose)]);
+  }
+
+  /** Waits until the `run`, `runMany` and `lead` calls have settled, and all locks but the `ignored` ones are released. */
+  private async drained(ignored?: ReadonlySet<Lock>): Promise<void> {
+    const emptied = this.partitions.all
+      .flatMap((partition) => partition.connections)
+      .map((connection) => connection.emptied(ignored));
+    const ended = [...this.running].map((call) => call.disposed());
+    await Promise.all([...emptied, ...ended]);
   }
 
   /** Follows a `WRONG_PARTITION` redirect, so that the caller can retry. Throws if there is no redirect that the client may follow. */

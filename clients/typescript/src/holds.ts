@@ -19,6 +19,7 @@ export class Hold {
     this.mode = message.mode === "EXCLUSIVE_JOB" ? undefined : message.mode;
     this.permits = message.permits;
     this.capacity = message.capacity;
+    lock.onUsed();
   }
 
   /** Throws if the request cannot re-enter the lock, because its mode or permits conflict or the lock is no longer held. */

@@ -50,7 +50,7 @@ export interface Owner {
   timeoutMs: number;
 }
 
-/** A `run`, `runMany` or `lead` call that is using a lock. `close` does not release a lock while it has a guard. */
+/** A `run`, `runMany` or `lead` call that is using a lock. */
 export interface Guard {
   onLost(loss: LockLost, key: string): void;
   /** The lock is still held, but will end with `loss` after one margin. */
@@ -107,7 +107,9 @@ export class Lock {
   /** True if the client was closed while the lock was held. The signal reports this as a loss, but `unlock` does not. */
   private isClosed = false;
   private guards: Set<Guard> | undefined;
-  /** Set if the client was closed, but the lock stays held because it has guards. Only the signal reports this error. */
+  /** True while any callback, including that of `withLock`, runs under the lock. `close` does not release it then. */
+  private isUsed = false;
+  /** Set if the client was closed, but the lock stays held for its callbacks. */
   private closeNotice: LockLost | undefined;
   /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
   private nearEnd: LockLost | undefined;
@@ -205,7 +207,11 @@ export class Lock {
 
   /** How long the lock is guaranteed to remain held without another renewal. */
   get validForMs(): number {
-    if (this.state !== "held" || this.ticket.phase !== "held") {
+    if (
+      this.state !== "held" ||
+      this.ticket.phase !== "held" ||
+      this.closeLoss
+    ) {
       return 0;
     }
     return Math.max(0, this.ticket.heldUntil - clock());
@@ -412,22 +418,25 @@ export class Lock {
   /** @internal */
   removeGuard(guard: Guard): void {
     this.guards?.delete(guard);
-    if (this.closeNotice) {
-      this.onClientClosed();
-    }
+  }
+
+  /** @internal Call this before the first callback under the lock starts. */
+  onUsed(): void {
+    this.isUsed = true;
   }
 
   /** @internal Call this when the last callback under the lock exits. A lock given up within its margin can then be unlocked. */
   onUnused(): void {
+    this.isUsed = false;
     if (this.loss) {
       this.connection.session.onWorkEnded(this.ticket);
       this.connection.wake();
     }
   }
 
-  /** @internal Like `leave`, except that a lock with guards stays held and only its signal is aborted. */
+  /** @internal Like `leave`, except that a lock with callbacks stays held and only its signal is aborted. */
   onClientClosed(): void {
-    if (this.state === "held" && this.guards?.size) {
+    if (this.state === "held" && this.isUsed) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
         `the client was closed while holding lock ${this.key}; the callback should return`,
@@ -471,16 +480,28 @@ export class Lock {
     }
     const text = `lock ${this.key} is no longer held`;
     if (this.state === "held") {
-      throw this.withStall(new LockLost(this.ticket.expiryReason, text));
+      throw (
+        this.closeLoss ??
+        this.withStall(new LockLost(this.ticket.expiryReason, text))
+      );
     }
     throw this.loss ?? new LockLost("EXPIRED", text);
   }
 
-  /** @internal Throws `LockLost` if closing the client released the lock, which `unlock` does not report. */
+  /** @internal Throws `LockLost` if the client was closed while the lock was held, which `unlock` does not report. */
   checkNotClosed(): void {
     if (this.isClosed) {
       throw this.loss;
     }
+    if (this.closeLoss) {
+      throw this.closeLoss;
+    }
+  }
+
+  /** `withLock` callbacks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
+  private get closeLoss(): LockLost | undefined {
+    const isReported = this.state === "held" && !this.guards?.size;
+    return isReported ? this.closeNotice : undefined;
   }
 
   /** @internal Makes the unlock report a failure, regardless of the outcome that a re-entry passes. */

@@ -5,6 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { LockRequest } from "./api.js";
 import type { Hold } from "./holds.js";
+import type { Lock } from "./lock.js";
 
 /** Bound: the number of enclosing locks that the server accepts, and the bytes of their keys. */
 const ENCLOSING_KEYS_MAX = 100;
@@ -60,6 +61,17 @@ export function findHold(client: object, key: string): Hold | undefined {
     }
   }
   return undefined;
+}
+
+/** Returns the locks that the enclosing callbacks are still using through `client`. */
+export function enclosingLocks(client: object): Lock[] {
+  let holds: Hold[] = [];
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.client === client) {
+      holds = holds.concat(scope.holds.filter(({ users }) => users > 0));
+    }
+  }
+  return holds.map(({ lock }) => lock);
 }
 
 /**

@@ -15,6 +15,7 @@ import { STEP_MS } from "./clock.js";
 import type {
   Delivery,
   Notification,
+  Observer,
   Renewal,
   Ticket,
   Unlock,
@@ -149,6 +150,16 @@ export class Session {
       this.outbox.inFlight > 0 ||
       this.leases.heartbeat !== undefined
     );
+  }
+
+  /** Returns true if all remaining tickets belong to these observers. */
+  hasOnly(observers: ReadonlySet<Observer>): boolean {
+    for (const { observer } of this.tickets) {
+      if (!observers.has(observer)) {
+        return false;
+      }
+    }
+    return true;
   }
 
   /** Returns true if a chain of `length` requests, with a total size of `bytes`, fits into both the session's limits and one message. */

@@ -156,7 +156,7 @@ test("enclosing work stops the calls of any client, but only while it runs", asy
   assert.equal(await later, "has run");
 });
 
-test("close keeps the lock of withLock until a re-entry by run has ended", async (t) => {
+test("close keeps the lock of withLock until its callback and a re-entry by run have ended", async (t) => {
   const { url } = await serve(t);
   const client = connect(t, url);
   const other = connect(t, url);
@@ -167,9 +167,45 @@ test("close keeps the lock of withLock until a re-entry by run has ended", async
       assert.equal(await other.tryLock("k"), null);
     });
     await client.close();
-    assert(await other.tryLock("k"));
+    assert.equal(await other.tryLock("k"), null);
   });
   await assert.rejects(outer, { name: "LockLost", reason: "CLOSED" });
+  assert(await other.tryLock("k"));
+});
+
+test("close releases a bare lock at once, and the job of withLock after its callback, without a success", async (t) => {
+  const { url } = await serve(t);
+  const client = connect(t, url);
+  const other = connect(t, url);
+  await client.lock("bare");
+  const close = AsyncResource.bind(() => client.close());
+  const job = client.withLock("k", { once: "today" }, async (lock) => {
+    void close();
+    assert(lock.signal.aborted && !lock.isHeld);
+    await other.lock("bare");
+    assert.equal(await other.tryLock("k"), null);
+  });
+  await assert.rejects(job, { name: "LockLost", reason: "CLOSED" });
+  assert(await other.tryLock("k", { once: "today" }));
+});
+
+test("two callbacks of withLock that await close do not wait for each other", async (t) => {
+  const { url } = await serve(t);
+  const client = connect(t, url);
+  const closeAfter = (key: string, ready: (lock: Lock) => unknown) =>
+    client.withLock(key, async (lock) => {
+      await ready(lock);
+      await client.close();
+    });
+  const calls = [
+    closeAfter("a", lossOf),
+    closeAfter("b", () => client.get("a")),
+  ];
+  await Promise.all(
+    calls.map((call) => assert.rejects(call, { reason: "CLOSED" })),
+  );
+  const other = connect(t, url);
+  assert((await other.tryLock("a")) && (await other.tryLock("b")));
 });
 
 test("a task of a shared queue escapes the work that starts it with AsyncResource.bind", async (t) => {

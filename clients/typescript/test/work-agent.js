@@ -10,7 +10,7 @@ const DURATIONS = {
   wait: "waitTimeoutMs",
   max_hold: "maxHoldMs",
 };
-const ORDERS = ["return", "fail", "succeed"];
+const ORDERS = ["return", "fail", "succeed", "close_in"];
 
 const client = new Client(undefined, {
   timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
@@ -59,6 +59,11 @@ async function work(name, locks, signal) {
       if (command.action === "fail") {
         throw new ApplicationError("the work has failed");
       }
+      if (command.action === "close_in") {
+        await client.close();
+        console.log("closed");
+        continue;
+      }
       const error = await callAndReport(command);
       if (error && command.settings.has("escalate")) {
         throw error;
@@ -96,6 +101,11 @@ function call({ action, name, key, settings }) {
   const options = toOptions(name, settings);
   const via = settings.get("via");
   const chosen = via ? new Client(`http://${via}`) : client;
+  if (action === "with") {
+    return chosen.withLock(key, options, (lock) =>
+      work(name, [lock], lock.signal),
+    );
+  }
   if (action === "many") {
     const keys = key === "-" ? [] : key.split(",");
     return chosen.runMany(keys, options, (locks, signal) =>

@@ -35,6 +35,21 @@ _work_task = contextvars.ContextVar[tuple[object, object]](
     "ticketlock.deputy", default=(None, None)
 )
 
+# The claims of the `with` blocks that enclose the current code, and of some that have
+# ended.
+_blocks = contextvars.ContextVar["tuple[Claim, ...]"]("ticketlock.blocks", default=())
+
+
+def enter_block(claim: Claim) -> None:
+    # The variable is never reset, because a block can exit in another context.
+    # Bound: an `ExitStack` can enter thousands of blocks, and each copies the tuple.
+    _blocks.set((*enclosing_blocks()[-ENCLOSING_KEYS_MAX:], claim))
+    claim.is_in_block = True
+
+
+def enclosing_blocks() -> list[Claim]:
+    return [claim for claim in _blocks.get() if claim.is_in_block]
+
 
 def this_task(loop: asyncio.AbstractEventLoop | None = None) -> object:
     """Returns the caller identity of the current task, or `None` outside a task."""

@@ -29,12 +29,13 @@ from ticketlock.info import Holder, LockInfo, Waiter
 
 if TYPE_CHECKING:
     from ticketlock import _messages
-    from ticketlock._lock import Hold
+    from ticketlock._lock import Claim, Hold
 
 _T = TypeVar("_T")
 _Response = TypeVar("_Response", bound="_messages.Message")
 _log = logging.getLogger("ticketlock")
-# The maximum time that `close` waits for `on_*` callbacks, `run` callbacks and unlocks.
+# The maximum time that `close` waits for `on_*` callbacks, `run` callbacks, `with`
+# blocks and unlocks.
 CLOSE_SECONDS = 5.0
 # How much of that time the `on_*` callbacks get before the locks are released.
 _CALLBACK_SECONDS = 1.0
@@ -109,6 +110,9 @@ class Sessions:
         self.holds: set[Hold] = set()
         self.callers = Callers()
         self.runs: set[OpenRun] = set()
+        # The claims that `close` has ended, but whose `with` blocks are still running.
+        # Their locks stay held until then.
+        self.blocks: set[Claim] = set()
         self.partitions = Partitions(
             configuration.settings, configuration.follows_partitions
         )
@@ -117,6 +121,9 @@ class Sessions:
         self._connections: dict[Endpoints, list[Connection]] = {}
         # The functions to call when `close` finishes, or `None` once it has finished.
         self._closing: list[Callable[[None], object]] | None = []
+        # The `close` calls from inside a block, and the blocks that they are in.
+        self._closing_inside: list[Callable[[None], object]] = []
+        self._blocks_in_close: set[Claim] = set()
         # Set once `close` stops waiting for `on_*` callbacks and starts to release
         # locks.
         self._is_releasing = False
@@ -199,19 +206,43 @@ class Sessions:
     def close(
         self,
         after_callbacks: Callable[[Task], object] | None,
+        enclosing_blocks: Sequence[Claim],
         done: Callable[[None], object],
     ) -> None:
         """Notifies the holders, releases their locks, and closes the connections.
 
         `after_callbacks` schedules a task to run once the `on_*` callbacks have
         returned. Without it, they get one event loop iteration.
+
+        A caller cannot wait for its own `enclosing_blocks`. It gets `done` once nothing
+        else is left, and the closing finishes in the background.
         """
         if self._closing is None:
             done(None)
             return
-        self._closing.append(done)
-        if self.is_closed:
-            return
+        if not self.is_closed:
+            self._start_closing(self._closing, after_callbacks)
+
+        if own := self.blocks.intersection(enclosing_blocks):
+            self._blocks_in_close |= own
+            self._closing_inside.append(done)
+            self._check_closing_soon()
+        else:
+            self._closing.append(done)
+
+    def forget_run(self, run: OpenRun) -> None:
+        self.runs.discard(run)
+        self._check_closing_soon()
+
+    def forget_block(self, claim: Claim) -> None:
+        self.blocks.discard(claim)
+        self._check_closing_soon()
+
+    def _start_closing(
+        self,
+        waiting: list[Callable[[None], object]],
+        after_callbacks: Callable[[Task], object] | None,
+    ) -> None:
         self.is_closed = True
         for connection in self._all():
             connection.session.is_closing = True
@@ -222,7 +253,7 @@ class Sessions:
             finish_timer.cancel()
             release_timer.cancel()
 
-        self._closing.append(cancel_timers)
+        waiting.append(cancel_timers)
         for run in list(self.runs):
             run.on_close()
         has_callbacks = False
@@ -234,8 +265,7 @@ class Sessions:
         else:
             self.loop.call_soon(self._release_all)
 
-    def forget_run(self, run: OpenRun) -> None:
-        self.runs.discard(run)
+    def _check_closing_soon(self) -> None:
         if self._is_releasing:
             self.loop.call_soon(self._finish_if_released)
 
@@ -251,8 +281,16 @@ class Sessions:
     def _finish_if_released(self) -> None:
         if self.runs:
             return
-        if not any(connection.session.has_unlocks() for connection in self._all()):
+        if any(connection.session.has_unlocks() for connection in self._all()):
+            return
+        if not self.blocks:
             self._finish()
+        elif self.blocks <= self._blocks_in_close:
+            self._finish_inside_blocks()
+
+    def _finish_inside_blocks(self) -> None:
+        while self._closing_inside:
+            self._closing_inside.pop()(None)
 
     def _finish(self) -> None:
         waiting = self._closing
@@ -270,8 +308,13 @@ class Sessions:
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
         for run in list(self.runs):
             run.abandon()
+        for claim in self.blocks:
+            # Nothing renews the lock any more, so the block's exit must report the loss.
+            claim.loss = claim.loss or claim.reason
+        self.blocks.clear()
         for done in waiting:
             done(None)
+        self._finish_inside_blocks()
 
     def _all(self) -> list[Connection]:
         return [

@@ -204,11 +204,11 @@ class Claim:
             )
 
     def is_closed(self) -> bool:
-        """True if `close` has released the lock. Callable from any thread."""
+        """True if `close` has ended the claim. Callable from any thread."""
         return self.reason is not None and self.reason.reason == "CLOSED"
 
     def check_not_closed(self) -> None:
-        """Raises `LockLost` if `close` has released the lock, which `unlock` does not
+        """Raises `LockLost` if `close` has ended the claim, which `unlock` does not
         report. Callable from any thread.
         """
         if self.reason and self.is_closed():
@@ -340,7 +340,10 @@ class Claim:
             return
         if self.has_ended or not self.hold:
             loss = self.reason if is_job_success else self.loss
-            done(loss or False)
+            if self.hold and self in self.sessions.blocks:
+                self._leave_block(self.hold, lambda _: done(loss or False))
+            else:
+                done(loss or False)
             return
         if is_job and is_first:
             self._lacks_outcome = outcome is None or not outcome.status
@@ -437,6 +440,10 @@ class Claim:
         that is waiting for the grant or the unlock.
         """
         if self.has_ended:
+            # The lock of a block outlasts the claim that `close` has ended.
+            if self in self.sessions.blocks:
+                self.loss = self.loss or reason
+            self.on_unlock_result(None)
             return
         # Order: set the reason first, so that another thread that sees the claim end
         # also sees why.
@@ -463,6 +470,17 @@ class Claim:
                 callback(value)
         except (Exception, asyncio.CancelledError):
             _log.exception("a callback raised an exception")
+
+    def _leave_block(self, hold: Hold, done: Done[None]) -> None:
+        """Releases the lock that `close` has kept for this claim's block."""
+        self.sessions.forget_block(self)
+        if hold.claims == [self]:
+            self._unlocking += (done,)
+            hold.release(None)
+            return
+        if self in hold.claims:
+            hold.claims.remove(self)
+        done(None)
 
     def _hold_to_join(self, caller: object) -> Hold | None:
         """Returns the hold to re-enter, or `None` if the caller may send a new request.
@@ -571,7 +589,7 @@ class Hold:
         return self.connection.stalls.explain(self.ticket, loss, clock())
 
     def outlasts_close(self) -> bool:
-        return any(claim.outlasts_close for claim in self.claims)
+        return any(self._is_kept(claim) for claim in self.claims)
 
     def may_call_on_lost(self) -> bool:
         return self.ticket.phase is HELD and any(
@@ -580,22 +598,19 @@ class Hold:
 
     def announce_close(self) -> bool:
         """Ends the claims because the client is closing, except those of running `run`
-        callbacks. Returns true if an `on_lost` callback was notified.
+        callbacks. The lock stays held for those, and for claims inside a `with` block.
+
+        Returns true if an `on_lost` callback was notified.
         """
         ending = [claim for claim in self.claims if not claim.outlasts_close]
-        if self.outlasts_close():
-            self.claims = [claim for claim in self.claims if claim.outlasts_close]
         is_told = any("on_lost" in claim.options.callbacks for claim in ending)
         for claim in ending:
             if self.ticket.phase is HELD:
-                claim.end(
-                    LockLost(
-                        "CLOSED",
-                        f"the client was closed while holding lock {self.ticket.key}",
-                    )
-                )
+                self._close_claim(claim)
             else:
                 claim.end(error=closed())
+        if self.outlasts_close():
+            self.claims = [claim for claim in self.claims if self._is_kept(claim)]
         return is_told and self.ticket.phase is HELD
 
     def on_queued(self, position: int) -> None:
@@ -668,6 +683,19 @@ class Hold:
             self.on_lost(error)
         else:
             self._end(error=error)
+
+    def _close_claim(self, claim: Claim) -> None:
+        # Order: another thread may be entering or leaving the block. If it enters after
+        # the check below, it sees the claim's end. If it sees that end when it leaves,
+        # it also sees the entry in `blocks`.
+        self._sessions.blocks.add(claim)
+        text = f"the client was closed while holding lock {self.ticket.key}"
+        claim.end(LockLost("CLOSED", text))
+        if not claim.is_in_block:
+            self._sessions.blocks.discard(claim)
+
+    def _is_kept(self, claim: Claim) -> bool:
+        return claim.outlasts_close or claim in self._sessions.blocks
 
     def _notify_waiter(self, name: str, value: object) -> None:
         """Calls a waiter's `on_*` callback. If it raises, the request is cancelled and

@@ -81,7 +81,8 @@ class LogThread:
         self._worker.close()
 
     def flush(self) -> None:
-        """Waits for the queued records. Call it after `close`, but not on the loop."""
+        """Waits for the queued records. Closes the thread. Never call it on the loop."""
+        self.close()
         self._worker.run_stranded_tasks()
         self._worker.wait(_FLUSH_SECONDS)
 

@@ -497,8 +497,8 @@ class Client:
         Takes the same options as `lock`. `key` can be a function that computes the key
         from each call's arguments, such as `lambda user_id: f"users/{user_id}"`.
 
-        If the lock is lost or `Client.close` releases it while your function runs, the
-        call raises `LockLost` after your function returns.
+        If the lock is lost or the client is closed while your function runs, the call
+        raises `LockLost` after your function returns.
         """
         key_of = _options.key_function(self.lock, key, options)
 
@@ -570,18 +570,20 @@ class Client:
         """Releases this client's locks in this process and closes its connections.
 
         It first tells your code to stop: it calls each lock's `on_lost`, and sets the
-        `stop` event of each `run`, `run_many` and `lead` callback. A callback's lock is
-        released only when that callback exits.
+        `stop` event of each `run`, `run_many` and `lead` callback. The lock of such a
+        callback, a `with` block or a `locked` function is released only when that code
+        exits. A `close` inside a block does not wait for that block.
 
-        Waits at most 5 s. If a callback is still running by then, the client stops
+        Waits at most 5 s. If the code is still running by then, the client stops
         renewing its lock and lets it expire.
         """
         here = asyncio.get_running_loop()
         self._is_closed = True
+        blocks = _callers.enclosing_blocks()
         closings = {}
         for (process, loop), sessions in self._loops.copy().items():
             if process == _process.current() and loop.is_running():
-                closings[loop] = _ask(here, sessions, sessions.close, None)
+                closings[loop] = _ask(here, sessions, sessions.close, None, blocks)
         for loop, closing in closings.items():
             # Limit the wait for another loop, which may stop before it finishes
             # closing.
@@ -663,8 +665,7 @@ class Request(Awaitable["Lock"]):
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise
-        claim.is_in_block = self._has_block
-        return self._lock
+        return await self._lock.__aenter__() if self._has_block else self._lock
 
     async def __aexit__(
         self,
@@ -747,7 +748,11 @@ class Lock(BaseLock):
             return await self._ask(self._claim.detach)
 
     async def __aenter__(self) -> Lock:
-        self._claim.is_in_block = True
+        _callers.enter_block(self._claim)
+        if self._claim.is_closed():
+            # `close` may not have seen this block, and then releases the lock.
+            await self.__aexit__(LockLost, self._claim.reason, None)
+            self._claim.check_not_closed()
         return self
 
     async def __aexit__(
@@ -804,7 +809,8 @@ class Lock(BaseLock):
                 "or switch to the blocking `ticketlock.Client`"
             )
         # An ended claim answers directly, because its loop may no longer be running.
-        sessions = None if claim.has_ended else claim.sessions
+        is_over = claim.has_ended and claim not in claim.sessions.blocks
+        sessions = None if is_over else claim.sessions
         return _ask(here, sessions, operation, *arguments)
 
 

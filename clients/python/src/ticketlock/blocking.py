@@ -16,9 +16,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from ticketlock import _bodies, _options, _process, aio
+from ticketlock import _bodies, _callers, _options, _process, aio
 from ticketlock._attempt import attempt_in_thread
-from ticketlock._client import Configuration, Sessions
+from ticketlock._client import Configuration, Sessions, is_closed_error
 from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
@@ -280,8 +280,8 @@ class Client:
         Takes the same options as `lock`. `key` can be a function that computes the key
         from each call's arguments, such as `lambda user_id: f"users/{user_id}"`.
 
-        If the lock is lost or `Client.close` releases it while your function runs, the
-        call raises `LockLost` after your function returns.
+        If the lock is lost or the client is closed while your function runs, the call
+        raises `LockLost` after your function returns.
 
         Raises `TypeError` if the function's body would run after the call has returned,
         as with a generator, `@contextmanager` or a decorator that hides an `async def`.
@@ -290,20 +290,10 @@ class Client:
 
         def decorate(function: _Function) -> _Function:
             def call(*arguments: Any, **keywords: Any) -> Any:
-                with contextlib.ExitStack() as stack:
-                    key = key_of(*arguments, **keywords)
-                    lock = stack.enter_context(self.lock(key, **options))
-                    claim = lock._claim
-                    try:
-                        result = function(*arguments, **keywords)
-                        _bodies.check_locked(function, result)
-                    finally:
-                        if claim.is_closed():
-                            # Skip the unlock: on a closed client it raises
-                            # `RuntimeError`, which would mask `LockLost` or the
-                            # function's own exception.
-                            stack.pop_all()
-                claim.check_not_closed()
+                with self.lock(key_of(*arguments, **keywords), **options) as lock:
+                    result = function(*arguments, **keywords)
+                    _bodies.check_locked(function, result)
+                    lock._claim.check_not_closed()
                 return result
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
@@ -385,16 +375,17 @@ class Client:
         """Releases this client's locks in this process and closes its connections.
 
         It first tells your code to stop: it calls each lock's `on_lost`, and sets the
-        `stop` event of each `run`, `run_many` and `lead` callback. A callback's lock is
-        released only when that callback exits.
+        `stop` event of each `run`, `run_many` and `lead` callback. The lock of such a
+        callback, a `with` block or a `locked` function is released only when that code
+        exits. A `close` inside a block does not wait for that block.
 
-        Waits at most 5 s. If a callback is still running by then, the client stops
+        Waits at most 5 s. If the code is still running by then, the client stops
         renewing its lock and lets it expire. A slow log handler can add 1 s.
         """
         runtime = self._runtime()
         # `RuntimeError` means that the client is already closed.
         with contextlib.suppress(RuntimeError):
-            ask(runtime.sessions, runtime.close)
+            ask(runtime.sessions, runtime.close, _callers.enclosing_blocks())
             runtime.log_thread.flush()
 
     def __enter__(self) -> Client:
@@ -523,7 +514,11 @@ class Lock(BaseLock):
             return ask(self._claim.sessions, self._claim.detach)
 
     def __enter__(self) -> Lock:
-        self._claim.is_in_block = True
+        _callers.enter_block(self._claim)
+        if self._claim.is_closed():
+            # `close` may not have seen this block, and then releases the lock.
+            self.__exit__(LockLost, self._claim.reason, None)
+            self._claim.check_not_closed()
         return self
 
     def __exit__(
@@ -537,6 +532,10 @@ class Lock(BaseLock):
             self._unlock(self._is_success(error), "")
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
+        except RuntimeError as problem:
+            if not (is_closed_error(problem) and self._claim.reason):
+                raise
+            self._on_failed_exit(self._claim.reason, error)
 
     def _unlock(self, success: bool, note: str) -> bool:
         if self._claim.is_inherited():
@@ -569,15 +568,13 @@ class _Runtime:
             options.callbacks[name] = functools.partial(self._callbacks.add, callback)
         return Claim(self.sessions, options)
 
-    def close(self, done: Callable[[None], object]) -> None:
-        def on_closed(_: None) -> None:
-            self._loop.stop()
-            done(None)
-
+    def close(self, blocks: list[Claim], done: Callable[[None], object]) -> None:
         def after_callbacks(task: Task) -> None:
             self._callbacks.add(self._loop.post, task)
 
-        self.sessions.close(after_callbacks, on_closed)
+        # The loop must outlast the caller's own blocks, although `done` does not.
+        self.sessions.close(after_callbacks, [], lambda _: self._loop.stop())
+        self.sessions.close(after_callbacks, blocks, done)
 
     def _needs_spare(self) -> bool:
         """True if a held lock has an `on_lost` callback. Callable from any thread."""

@@ -22,6 +22,7 @@ export class Cancellation {
   /** Called on every cancellation, always with the first cause. Each stage of the call installs its own handler. */
   onCause: ((cause: Cause) => void) | undefined;
   private readonly unsubscribes: (() => void)[] = [];
+  private disposal: Promise<void> | undefined;
   private onDisposed: (() => void) | undefined;
 
   constructor(signal: AbortSignal | undefined) {
@@ -44,11 +45,12 @@ export class Cancellation {
     }
   }
 
-  /** Resolves when the call has finished. It supports a single waiter, because only `close` needs it. */
+  /** Resolves when the call has finished. */
   disposed(): Promise<void> {
-    return new Promise((resolve) => {
+    this.disposal ??= new Promise((resolve) => {
       this.onDisposed = resolve;
     });
+    return this.disposal;
   }
 
   /** Unsubscribes from the signals and resolves `disposed`. Call this when the call has finished. */
