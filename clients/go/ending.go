@@ -26,6 +26,10 @@ type ending struct {
 	// One entry per lock.
 	releases []release
 	isJob    bool
+	// The job has Once or Sequence, so a success would make others skip it, and the callback has not reported one itself.
+	mustFinish bool
+	// Some of the locks had ended when the callback returned, which cancels its context, and others were still held.
+	isPartlyReleased bool
 	// Whether the caller's context was done, or the client closed, when the run stopped waiting for its unlocks.
 	isUnwanted bool
 }
@@ -86,6 +90,8 @@ func conclude(e ending) error {
 		return e.refusal
 	case e.loss() != nil:
 		return e.interrupted(e.loss(), e.workErr)
+	case e.workErr == nil && e.unfinished() != nil:
+		return e.interrupted(e.unfinished(), nil)
 	case e.workErr == nil:
 		return e.checkConfirmation()
 	case e.stop.cause == stoppedByClose:
@@ -117,6 +123,20 @@ func (e ending) loss() error {
 		return loss
 	}
 	return e.firstCause(possiblyLost)
+}
+
+// unfinished returns why the callback of a job was cancelled, if a nil result therefore does not prove that it finished. Otherwise, it
+// returns nil.
+func (e ending) unfinished() error {
+	switch {
+	case !e.mustFinish:
+		return nil
+	case e.stop.cause != notStopped:
+		return e.stop.err
+	case e.callerErr == nil && e.isPartlyReleased:
+		return fmt.Errorf("it released one of its locks: %w", context.Canceled)
+	}
+	return e.callerErr
 }
 
 // firstCause returns the cause of the first release in the given state, or nil if there is none.

@@ -125,7 +125,8 @@ func (r row) ending() ending {
 	}
 
 	e.workErr = workErrorFor(r["work"])
-	e.isJob = r.isYes("job")
+	e.mustFinish = r["job"] != "log" && r.isYes("job")
+	e.isJob = e.mustFinish || r["job"] == "log"
 	e.isUnwanted = r["stop"] != "-"
 	for _, word := range strings.Split(r["locks"], ",") {
 		e.releases = append(e.releases, releaseFor(word))
@@ -197,7 +198,7 @@ func releaseFor(word string) release {
 		return judgeRelease("k", nil, orTimeoutError(nil))
 	case "released":
 		return judgeRelease("k", errReleasedByWork, nil)
-	case "lost":
+	case "lost", "ending":
 		return judgeRelease("k", lossFor(reason), lossFor(reason))
 	case "late":
 		return judgeRelease("k", nil, lossFor(reason))

@@ -34,7 +34,7 @@ var (
 	// all of its side effects may have happened. It is returned in these cases:
 	//
 	//   - The lock was lost while the callback ran.
-	//   - The callback failed after it was cancelled.
+	//   - The callback failed after it was cancelled. With Once or Sequence, returning nil after a cancellation also counts.
 	//   - The callback returned a Ticketlock or context error.
 	//
 	// errors.Is also matches the causes, such as ErrLockLost or the callback's error. The exceptions are ErrNotAcquired, ErrAlreadyDone,

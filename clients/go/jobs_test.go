@@ -85,3 +85,36 @@ func TestUnexpandedIDWorksWithAWarning(t *testing.T) {
 		check(t, warnings.contains(id+`" looks like an unexpanded template`), true)
 	}
 }
+
+func TestJobThatReturnsAfterItsCancellationRunsAgain(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	runCancelled := func(key string, options LockOptions, work func(*Lock) error) error {
+		ctx, cancel := context.WithCancel(background)
+		defer cancel()
+		return client.WithLock(ctx, key, options, func(_ context.Context, lock *Lock) error {
+			cancel()
+			return work(lock)
+		})
+	}
+	returnNil := func(*Lock) error { return nil }
+
+	for key, options := range map[string]LockOptions{"once": once("monday"), "sequence": sequence(7)} {
+		checkKinds(t, runCancelled(key, options, returnNil), "CANCELLED", ErrWorkInterrupted, context.Canceled)
+		check(t, runCancelled(key, options, func(lock *Lock) error { return lock.UnlockWithOutcome(true, "") }), nil)
+	}
+	check(t, reasonOf(client.WithLock(background, "once", once("monday"), succeed)), "ALREADY_DONE")
+	check(t, runCancelled("plain", LockOptions{}, returnNil), nil)
+}
+
+func TestJobThatCancelsItselfByAnUnlockRunsAgain(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	err := client.WithLocks(background, []string{"a", "b"}, once("monday"), func(ctx context.Context, locks map[string]*Lock) error {
+		check(t, locks["a"].Unlock(), nil)
+		receive(ctx.Done())
+		return nil
+	})
+	checkKinds(t, err, "CANCELLED", ErrWorkInterrupted, context.Canceled)
+	check(t, client.WithLock(background, "b", once("monday"), succeed), nil)
+}

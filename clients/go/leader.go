@@ -77,7 +77,7 @@ func endOfTerm(e ending) error {
 	switch {
 	case e.stop.cause != stoppedByRevocation:
 		return err
-	case err == nil, e.loss() == nil && errors.Is(err, context.Canceled):
+	case err == nil, e.loss() == nil && (errors.Is(err, context.Canceled) || errors.Is(err, e.stop.err)):
 		return e.stop.err
 	}
 	return fmt.Errorf("%v; then: %w", e.stop.err, err)

@@ -83,7 +83,7 @@ type LockOptions struct {
 	// Nil disables the option, and an empty ID is an error.
 	//
 	// After a holder of the key reports success with this ID, new and waiting requests with the same ID fail with ErrAlreadyDone. To report
-	// success, return nil from the Client.WithLock callback, or call Lock.UnlockWithOutcome.
+	// success, return nil from the Client.WithLock callback before its context is cancelled, or call Lock.UnlockWithOutcome.
 	Once *string
 	// Sequence keeps an older deployment from overwriting a newer one. Set it to an increasing number, such as the build number (0 to
 	// 2^53 - 1). It implies Newest.

@@ -42,14 +42,12 @@ type pendingUnlock struct {
 	answer chan error
 }
 
-// release marks the callback as finished, unlocks its locks, and returns how each lock ended.
-func (r *run) release(success bool) []release {
+// release marks the callback as finished, unlocks its locks, and returns how the callback and each lock ended.
+func (r *run) release(workErr error) ending {
 	c := r.client
 	unlocks := make([]pendingUnlock, len(r.locks))
-	outcome := workFailed
-	if success {
-		outcome = workSucceeded
-	}
+	e := ending{workErr: workErr, callerErr: contextError(r.caller)}
+	outcome := workSucceeded
 
 	c.mu.Lock()
 	for i, l := range r.locks {
@@ -58,7 +56,13 @@ func (r *run) release(success bool) []release {
 			// An interrupted callback must not be recorded as a success for its remaining keys.
 			outcome = workFailed
 		}
+		e.mustFinish = e.mustFinish || l.hold.ticket.options.dependsOnRuns() && !l.hasReportedSuccess()
+		e.isPartlyReleased = e.isPartlyReleased || l.stopped != r.locks[0].stopped
 		l.hold.working.Add(-1)
+	}
+	e.stop = r.stop
+	if workErr != nil || e.unfinished() != nil {
+		outcome = workFailed
 	}
 	r.startUnlocks(unlocks, outcome)
 
@@ -72,8 +76,12 @@ func (r *run) release(success bool) []release {
 	}
 	c.mu.Unlock()
 
-	return r.awaitUnlocks(unlocks)
+	e.releases = r.awaitUnlocks(unlocks)
+	return e
 }
+
+// hasReportedSuccess reports whether the callback itself unlocked a job with a success. The caller must hold the mutex.
+func (l *Lock) hasReportedSuccess() bool { return l.hold.ticket.options.isJobSuccess(l.outcome) }
 
 // lapse returns why the lock was no longer held when its callback finished, or nil. The caller must hold the mutex.
 func (l *Lock) lapse() error {
@@ -82,7 +90,7 @@ func (l *Lock) lapse() error {
 		return nil
 	case isLoss(l.err):
 		return l.err
-	case l.hold.ticket.options.isJobSuccess(l.outcome):
+	case l.hasReportedSuccess():
 		// The callback already unlocked and reported success itself, so the result of that unlock decides.
 		return nil
 	}

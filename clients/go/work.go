@@ -10,7 +10,8 @@ import (
 )
 
 // WithLock acquires a lock, calls work in the calling goroutine, and releases the lock when work returns or panics. The unlock reports
-// success if work returns nil, and failure otherwise.
+// success if work returns nil, and failure otherwise. With Once or Sequence, a callback that returns nil after its context was cancelled
+// may have stopped halfway, so it is interrupted and reports failure. If it did finish, call [Lock.UnlockWithOutcome] before returning.
 //
 // The callback's context carries the values of ctx, and is cancelled when ctx is done, the lock is no longer held, or the client is closed.
 // Cancellation is cooperative: the client keeps renewing the lease until work returns. If ctx is done, WithLock waits at most 250 ms for
@@ -33,6 +34,9 @@ import (
 func (c *Client) WithLock(ctx context.Context, key string, options LockOptions, work func(context.Context, *Lock) error) error {
 	return conclude(c.newRun(ctx).attemptOne(key, options, work))
 }
+
+// errNoReturn stands in for the result of a callback that did not return.
+var errNoReturn = errors.New("the callback panicked or called runtime.Goexit")
 
 // run is one attempt to acquire locks, execute a callback under them, and release them.
 type run struct {
@@ -78,24 +82,17 @@ func (r *run) attempt(keys []string, options LockOptions, work func(context.Cont
 
 	hasReturned := false
 	defer func() {
-		// The callback panicked or called runtime.Goexit.
 		if !hasReturned {
-			r.release(false)
+			r.release(errNoReturn)
 		}
 	}()
 	workErr := work(ctx)
 	hasReturned = true
-	callerErr := contextError(r.caller)
 
-	releases := r.release(workErr == nil)
-	return ending{
-		workErr:    workErr,
-		stop:       r.stop,
-		callerErr:  callerErr,
-		releases:   releases,
-		isJob:      options.isJob(),
-		isUnwanted: r.client.isClosed() || contextError(r.caller) != nil,
-	}
+	e := r.release(workErr)
+	e.isJob = options.isJob()
+	e.isUnwanted = r.client.isClosed() || contextError(r.caller) != nil
+	return e
 }
 
 // acquire takes the locks and returns the callback's context, or the reason why the callback must not start.

@@ -34,6 +34,8 @@ type call struct {
 type step struct {
 	nested *call
 	result error
+	// The callback unlocks with a success before it returns.
+	reportsSuccess bool
 }
 
 func main() {
@@ -58,6 +60,8 @@ func main() {
 			calls[command[1]].cancel()
 		case "return":
 			calls[command[1]].steps <- step{}
+		case "succeed":
+			calls[command[1]].steps <- step{reportsSuccess: true}
 		case "fail":
 			calls[command[1]].steps <- step{result: errApplication}
 		case "close":
@@ -107,6 +111,9 @@ func (c *call) lockOptions() ticketlock.LockOptions {
 	if id, isSet := c.options["once"]; isSet {
 		options.Once = &id
 	}
+	if number, err := strconv.ParseUint(c.options["sequence"], 10, 64); err == nil {
+		options.Sequence = &number
+	}
 	return options
 }
 
@@ -155,7 +162,9 @@ func (c *call) work(ctx context.Context, locks map[string]*ticketlock.Lock) erro
 		case <-stop:
 			reportStop()
 		case next := <-c.steps:
-			if next.nested == nil {
+			if next.reportsSuccess {
+				return locks[c.keys].UnlockWithOutcome(true, "")
+			} else if next.nested == nil {
 				return next.result
 			} else if err := next.nested.execute(ctx); err != nil && next.nested.has("escalate") {
 				return err

@@ -50,7 +50,8 @@ final class WorkAgent {
     switch (command[0]) {
       case "run", "many", "lead" -> new WorkCall(command).start();
       case "cancel" -> calls.get(command[1]).thread.interrupt();
-      case "return", "fail" -> calls.get(command[1]).steps.add(new Step(command[0], null));
+      case "return", "fail", "succeed" ->
+          calls.get(command[1]).steps.add(new Step(command[0], null));
       case "close" -> new Thread(this::close).start();
       default -> throw new IllegalArgumentException("unknown command " + command[0]);
     }
@@ -87,7 +88,7 @@ final class WorkAgent {
     return "INVALID";
   }
 
-  /** What the work does next: "return", "fail", or "call" with a nested call. */
+  /** What the work does next: "return", "fail", "succeed", or "call" with a nested call. */
   private record Step(String action, WorkCall nested) {}
 
   private final class WorkCall {
@@ -152,6 +153,7 @@ final class WorkAgent {
           case "wait" -> options.waitTimeout(millis(extra.getValue()));
           case "max_hold" -> options.maxHold(millis(extra.getValue()));
           case "once" -> options.once(extra.getValue());
+          case "sequence" -> options.sequence(Long.parseLong(extra.getValue()));
           case "shared" -> options.shared();
           case "reentrant" -> options.reentrant();
           default -> {
@@ -180,6 +182,9 @@ final class WorkAgent {
         }
         if (step.action().equals("fail")) {
           throw new IOException("the work has failed");
+        }
+        if (step.action().equals("succeed")) {
+          locks.iterator().next().unlock(true, "");
         }
         return null;
       } finally {

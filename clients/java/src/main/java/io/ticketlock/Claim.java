@@ -122,6 +122,11 @@ final class Claim {
     return place.key();
   }
 
+  /** True if this is a job, and a server has acknowledged its success. Thread-safe. */
+  boolean hasJobSucceeded() {
+    return Messages.isJobSuccess(options.terms, confirmedOutcome);
+  }
+
   /** Returns why no server is available for the request, or null if unknown. Thread-safe. */
   TicketlockException outage() {
     Connection connection = hold == null ? null : hold.connection;

@@ -134,6 +134,13 @@ public final class Client implements AutoCloseable {
    *       call.
    * </ul>
    *
+   * <p>With {@link LockOptions#once} or {@link LockOptions#sequence}, a callback that returns after
+   * a cancellation may have stopped halfway. It counts as interrupted and reports failure. That
+   * includes any interrupt from another thread, even if the callback cleared it. If the callback
+   * did finish, call {@link Lock#unlock(boolean, String)} before it returns. After blocking I/O on
+   * a {@code java.nio} channel, the client cannot see an interrupt of yours that the callback
+   * clears, so rethrow it or restore the interrupt status.
+   *
    * <p>The exceptions of {@link #lock(String, LockOptions)} mean that the callback never started.
    * On a closed client, this method throws {@link UnavailableException} with reason {@code CLOSED}.
    *

@@ -12,6 +12,8 @@ import java.util.List;
  * @param revocation the revoke request that a leader had received by then, or null
  * @param releases one per lock, or none if the callback never started
  * @param isJob true if the server records the outcome
+ * @param mustFinish true if a success would make others skip the job, and the callback has not
+ *     reported one itself. Returning after a cancellation then counts as an interruption.
  */
 record Ending<T>(
     Refusal refusal,
@@ -19,7 +21,8 @@ record Ending<T>(
     Cause stop,
     NotAcquiredException revocation,
     List<Release> releases,
-    boolean isJob) {
+    boolean isJob,
+    boolean mustFinish) {
 
   /**
    * Why the callback never started. {@code isLocal} means that no server was contacted, as when
@@ -43,7 +46,7 @@ record Ending<T>(
   }
 
   static <T> Ending<T> refused(Refusal refusal) {
-    return new Ending<>(refusal, null, null, null, List.of(), false);
+    return new Ending<>(refusal, null, null, null, List.of(), false, false);
   }
 
   /** Returns the callback's value, or throws the call's error. */
@@ -60,7 +63,14 @@ record Ending<T>(
       throw interrupted(loss.reason(), loss.text(), error == null ? loss.copy() : error);
     }
 
+    if (stop != null && (error != null || mustFinish)) {
+      throw interrupted(stop.name(), stop.text, error);
+    }
+
     if (error == null) {
+      if (mustFinish && revocation != null) {
+        throw interrupted(revocation.reason(), revocation.text(), null);
+      }
       Release unconfirmed = isJob ? find(Release.Status.UNCONFIRMED) : null;
       if (unconfirmed != null) {
         throw new WorkUnconfirmedException(unconfirmed.key(), result.value());
@@ -68,9 +78,6 @@ record Ending<T>(
       return result.value();
     }
 
-    if (stop != null) {
-      throw interrupted(stop.name(), stop.text, error);
-    }
     // Wrap errors from nested client calls. The caller would otherwise mistake them for errors of
     // this call, and assume that the callback never started.
     if (error instanceof TicketlockException nested) {

@@ -45,6 +45,9 @@ final class Interrupter {
    */
   private boolean isInterruptedByCaller;
 
+  /** The value of {@link InterruptWatch#interrupts} when the callback started. */
+  private long interruptsAtStart;
+
   /** Fires the signal. Only the loop thread calls this, and it never blocks. */
   void fire(Senders senders) {
     if (!isFired) {
@@ -85,6 +88,11 @@ final class Interrupter {
     return isInterruptedByCaller || isEnclosingStopped();
   }
 
+  /** True if another thread interrupted the callback, even if the callback handled that. */
+  boolean wasInterrupted() {
+    return watch.interrupts.get() > interruptsAtStart;
+  }
+
   boolean isWorking() {
     return isWorking;
   }
@@ -118,6 +126,7 @@ final class Interrupter {
       }
       isWorking = true;
       WORKING.set(this);
+      interruptsAtStart = watch.interrupts.get();
       watch.start();
       return true;
     } finally {

@@ -247,8 +247,7 @@ public final class Lock implements AutoCloseable {
   private boolean finish(Outcome outcome) {
     claim.noteUnlock();
     boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
-    if (Messages.isJobSuccess(ticket.terms, outcome)
-        && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
+    if (Messages.isJobSuccess(ticket.terms, outcome) && !claim.hasJobSucceeded()) {
       String problem =
           "is no longer held, but no server acknowledged the job's success; the job may run again";
       throw claim.reason == null ? ticket.loss("UNLOCKED", problem) : claim.reason.copy();

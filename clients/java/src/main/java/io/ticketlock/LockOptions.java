@@ -175,8 +175,8 @@ public final class LockOptions {
    *
    * <p>After a holder of the key reports success with this ID, new and waiting requests with the
    * same ID fail with {@link AlreadyDoneException}. To report success, return normally from the
-   * callback of {@link Client#run} or {@link Client#withLock}, or call {@link Lock#unlock(boolean,
-   * String)}.
+   * callback of {@link Client#run} or {@link Client#withLock} before it is cancelled, or call
+   * {@link Lock#unlock(boolean, String)}.
    */
   public LockOptions once(String id) {
     return with(terms.toBuilder().setOnce(Arguments.once(id)));

@@ -62,14 +62,26 @@ final class Run {
 
     Ending.Result<T> result = call(work, locks);
     stop.endWork(result.error());
+    boolean mustFinish =
+        Messages.dependsOnRuns(options.terms) && !claims.stream().allMatch(Claim::hasJobSucceeded);
     Ending.Cause cause = stop.cause();
+    if (cause == null
+        && mustFinish
+        && result.error() == null
+        && stop.interrupter.wasInterrupted()) {
+      // The callback has swallowed the interrupt, which may have made it return early.
+      cause = Ending.Cause.CANCELLED;
+    }
     NotAcquiredException revocation = stop.revocation;
     List<LockLostException> lapses = findLosses();
 
     // If any lock was lost, the other keys must not record the job as successful.
     boolean hasLapsed = firstOf(lapses) != null;
-    Outcome outcome = result.error() == null && !hasLapsed ? Messages.SUCCESS : Messages.FAILURE;
-    unlockAll(outcome, hasLapsed || stop.interrupter.isCancelled());
+    boolean isUnfinished = mustFinish && (cause != null || revocation != null);
+    boolean isSuccess = result.error() == null && !hasLapsed && !isUnfinished;
+    unlockAll(
+        isSuccess ? Messages.SUCCESS : Messages.FAILURE,
+        hasLapsed || stop.interrupter.isCancelled());
     if (revocation != null && cause == null) {
       // Check again: a leader that is stepping down after a revoke can be cancelled during its
       // unlock.
@@ -78,7 +90,8 @@ final class Run {
     stop.interrupter.propagate();
 
     List<Release> releases = judgeReleases(lapses);
-    return new Ending<>(null, result, cause, revocation, releases, Messages.isJob(options.terms));
+    boolean isJob = Messages.isJob(options.terms);
+    return new Ending<>(null, result, cause, revocation, releases, isJob, mustFinish);
   }
 
   private List<Lock> acquireAll(List<String> keys) throws InterruptedException {

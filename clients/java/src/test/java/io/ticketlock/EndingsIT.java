@@ -63,17 +63,19 @@ class EndingsIT {
     Ending.Cause cause = stop.equals("-") ? null : Ending.Cause.valueOf(stop);
     NotAcquiredException revocation =
         isYes(row.get("revoked")) ? new NotAcquiredException("REVOKED", "asked") : null;
-    boolean isJob = isYes(row.get("job"));
+    boolean isOnlyRecorded = row.get("job").equals("log");
+    boolean mustFinish = !isOnlyRecorded && isYes(row.get("job"));
+    boolean isJob = mustFinish || isOnlyRecorded;
 
     if (row.get("locks").equals("-")) {
       Ending.Refusal refusal = new Ending.Refusal(refusal(work), work[0].equals("reentry"));
-      return new Ending<>(refusal, null, cause, revocation, List.of(), isJob);
+      return new Ending<>(refusal, null, cause, revocation, List.of(), isJob, mustFinish);
     }
     List<Release> releases = new ArrayList<>();
     for (String lock : row.get("locks").split(",")) {
       releases.add(release(lock.split(":")));
     }
-    return new Ending<>(null, result(work), cause, revocation, releases, isJob);
+    return new Ending<>(null, result(work), cause, revocation, releases, isJob, mustFinish);
   }
 
   private static Ending.Result<String> result(String[] words) {
@@ -125,7 +127,7 @@ class EndingsIT {
       case "held" -> Release.judge("k", null, null, Messages.SUCCESS);
       case "released" -> Release.judge("k", null, null, Messages.FAILURE);
       case "unconfirmed" -> Release.judge("k", null, null, null);
-      case "lost" -> Release.judge("k", loss, loss, null);
+      case "lost", "ending" -> Release.judge("k", loss, loss, null);
       case "forgotten" -> Release.judge("k", null, ticket().forgotten(), null);
       case "late" -> Release.judge("k", null, loss, null);
       default -> throw new IllegalArgumentException(words[0]);

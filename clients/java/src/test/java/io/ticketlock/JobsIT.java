@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
@@ -35,6 +36,30 @@ class JobsIT extends WithServers {
     assertThrows(AlreadyDoneException.class, () -> client.tryLock("k", monday()));
     client.runWithLock(
         "k", new LockOptions().once("tuesday"), lock -> lock.unlock(true, "reported twice"));
+  }
+
+  @Test
+  void aJobThatSwallowsAnInterruptRunsAgain() throws Exception {
+    Client client = connect(serve("").address());
+    Client.Work<String, RuntimeException> stopEarly =
+        lock -> {
+          Threads.daemon(Thread.currentThread()::interrupt, "test").start();
+          assertThrows(InterruptedException.class, new CountDownLatch(1)::await);
+          return "stopped";
+        };
+    for (LockOptions job : List.of(monday(), new LockOptions().sequence(7))) {
+      assertFails("CANCELLED", () -> client.run("k", job, stopEarly));
+      client.run(
+          "k",
+          job,
+          lock -> {
+            stopEarly.run(lock);
+            lock.unlock(true, "");
+            return null;
+          });
+    }
+    assertThrows(AlreadyDoneException.class, () -> client.tryLock("k", monday()));
+    assertEquals("stopped", client.run("k", new LockOptions().recordRun(), stopEarly));
   }
 
   @Test
