@@ -157,6 +157,9 @@ func (h *hold) reenter(request *lockRequest) (*Lock, error) {
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: lock " + h.ticket.key + problem}
 	case h.validFor() == 0:
 		return nil, h.ticket.expired("is no longer held")
+	case request.run != nil && h.ticket.limit.isAnnounced:
+		request.run.isLostReentry = true
+		return nil, h.ticket.limit.notice
 	}
 	lock := h.enter(request, request.outer)
 	lock.token = h.ticket.token
@@ -245,6 +248,16 @@ func (h *hold) onReleaseRequested(request ReleaseRequest) {
 		}
 		if callback := l.onReleaseRequested; callback != nil {
 			l.callBack(func() { callback(request) })
+		}
+	}
+}
+
+func (h *hold) onLimitNear() {
+	for _, l := range h.entries {
+		if l.run != nil {
+			l.limitNotice = h.ticket.limit.notice
+			l.run.noteStop(stoppedByLoss, l.limitNotice)
+			l.run.cancel()
 		}
 	}
 }

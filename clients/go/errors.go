@@ -33,7 +33,7 @@ var (
 	// ErrWorkInterrupted means that the callback of WithLock, WithLocks or Lead started, but may not have completed under its lock. Some or
 	// all of its side effects may have happened. It is returned in these cases:
 	//
-	//   - The lock was lost while the callback ran.
+	//   - The lock was lost while the callback ran, or the callback was cancelled ahead of MaxHold or a revoke deadline.
 	//   - The callback failed after it was cancelled. With Once or Sequence, returning nil after a cancellation also counts.
 	//   - The callback returned a Ticketlock or context error.
 	//

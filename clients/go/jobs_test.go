@@ -118,3 +118,15 @@ func TestJobThatCancelsItselfByAnUnlockRunsAgain(t *testing.T) {
 	checkKinds(t, err, "CANCELLED", ErrWorkInterrupted, context.Canceled)
 	check(t, client.WithLock(background, "b", once("monday"), succeed), nil)
 }
+
+func TestJobCanReportItsSuccessInTheMargin(t *testing.T) {
+	t.Parallel()
+	client, other := connect(t)
+	options := once("monday")
+	options.MaxHold = 12 * time.Second
+	check(t, client.WithLock(background, "k", options, func(ctx context.Context, lock *Lock) error {
+		receive(ctx.Done())
+		return lock.UnlockWithOutcome(true, "")
+	}), nil)
+	check(t, reasonOf(other.WithLock(background, "k", options, succeed)), "ALREADY_DONE")
+}

@@ -21,8 +21,8 @@ const (
 // Lead joins a leader election, and calls work each time this caller becomes the leader (the holder of key). It waits indefinitely, even
 // through outages and overload. Setting WaitTimeout is an error, so cancel ctx to stop waiting.
 //
-// If the lock is lost or an operator runs "ticketlock revoke", Lead cancels the callback's context and waits for it to return. Lead then
-// logs the callback's error, and rejoins the election after a backoff of up to 5 s.
+// If the lock is lost or about to reach MaxHold, or an operator runs "ticketlock revoke", Lead cancels the callback's context and waits for
+// it to return. Lead then logs the callback's error, and rejoins the election after a backoff of up to 5 s.
 //
 // Lead returns, with the same results as [Client.WithLock], in these cases:
 //

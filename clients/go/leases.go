@@ -72,6 +72,13 @@ func (s *session) planRound(t *ticket, now, delay time.Duration) {
 // planLeaseCheck schedules a tick for the lock's next deadline: its last-chance renewal, the start of its margin, or its expiry.
 func (s *session) planLeaseCheck(t *ticket) { s.expiryAt = earlier(s.expiryAt, t.nextLeaseCheck()) }
 
+// planLimitCheck schedules a tick for the announcement of a held lock's limit. A new limit or a confirmed lease can make that earlier.
+func (s *session) planLimitCheck(t *ticket) {
+	if t.phase == held {
+		s.expiryAt = earlier(s.expiryAt, t.announcementAt())
+	}
+}
+
 // startRound starts a renewal round. It uses a heartbeat if possible, and individual renew calls otherwise.
 func (s *session) startRound(now time.Duration) {
 	var anyTicket *ticket
@@ -144,6 +151,7 @@ func (s *session) onHeartbeat(done *pb.HeartbeatDone, now time.Duration) {
 		}
 		if length > 0 && t.onStream && t.grantedAsOf < done.AsOf && !t.hasNewTTL {
 			t.confirm(s.heartbeatSent, length, now)
+			s.planLimitCheck(t)
 		}
 		// Renew again soon, because someone may have shortened the lease with Client.Renew. Near the end of MaxHold, additional rounds
 		// would not help.
@@ -176,6 +184,7 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 		t.lease = c.ttl
 	}
 	t.confirm(c.sent, result.Ttl.AsDuration(), now)
+	s.planLimitCheck(t)
 	if t.phase == granted {
 		s.handOver(t, now)
 	} else if c.kind == extendCall || t.options.MaxHold == 0 {
@@ -206,9 +215,10 @@ func (s *session) giveUpExpired(now time.Duration) {
 	for t := range s.tickets {
 		if s.validFor(t, now) > 0 {
 			s.checkMargin(t, now)
+			t.checkLimit(now)
 		}
 		if t.phase == held {
-			earliest = earlier(earliest, t.nextLeaseCheck())
+			earliest = earlier(earliest, earlier(t.nextLeaseCheck(), t.announcementAt()))
 		}
 	}
 	s.expiryAt = later(earliest, now+roundIntervalMin)

@@ -33,6 +33,8 @@ type Lock struct {
 	// Whether the lock's unlock was called, even if the lock had already ended by then.
 	isReleased bool
 	err        error
+	// Set once the run has been cancelled because this lock is about to reach its limit.
+	limitNotice *Error
 	// The outcome passed to the first unlock, or nil. Later outcomes are not sent.
 	outcome *pb.Outcome
 	// The event callbacks that have not started yet, and whether a goroutine is draining them.

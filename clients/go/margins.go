@@ -41,10 +41,9 @@ func (t *ticket) marginFor(length time.Duration) time.Duration {
 	return earlier(length/6, marginMax)
 }
 
-// margin returns the margin of the current lease. It is 0 if the lease already reaches t.limit, because no renewal could extend it.
+// margin returns the margin of the current lease. It is 0 for the last lease before a limit, which has its own (see limits.go).
 func (t *ticket) margin() time.Duration {
-	isLastLease := t.limit != never && (t.leaseEnd >= t.limit || t.confirmedLength < t.lease)
-	if isLastLease {
+	if t.isLastLease() {
 		return 0
 	}
 	return t.marginFor(earlier(t.lease, t.confirmedLength))

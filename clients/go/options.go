@@ -123,7 +123,8 @@ type LockOptions struct {
 	PoolMember bool
 	// MinHold keeps other requests blocked for at least this long after the grant, even if the lock is released earlier.
 	MinHold time.Duration
-	// MaxHold limits how long the lock can be held. After this time it is lost, regardless of renewals.
+	// MaxHold limits how long the lock can be held. After this time it is lost, regardless of renewals. A callback is cancelled
+	// earlier by one sixth of MaxHold, at most 5 s, and then counts as interrupted.
 	MaxHold time.Duration
 	// LockDelay keeps other requests blocked for this long after the lock is lost, which gives the former holder time to stop.
 	LockDelay time.Duration
@@ -139,7 +140,7 @@ type LockOptions struct {
 	// of waiters when they start waiting, and then at most once a second.
 	OnContended func(waiters uint64)
 	// OnReleaseRequested is called when an operator asks you to release the lock with "ticketlock revoke". Unlock before
-	// ReleaseRequest.Within elapses, or you lose the lock.
+	// ReleaseRequest.Within elapses, or you lose the lock. A callback is cancelled when one sixth of that time is left, at most 5 s.
 	OnReleaseRequested func(ReleaseRequest)
 }
 

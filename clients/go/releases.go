@@ -9,7 +9,7 @@ import (
 	pb "ticketlock/v1"
 )
 
-// How long a run still waits for its unlocks once the caller's context is done, or if the callback never started.
+// How long a run still waits for its unlocks once the caller's context is done, after a loss, or if the callback never started.
 const shortUnlockTimeout = 250 * time.Millisecond
 
 // These outcomes are shared by all runs and must not be modified.
@@ -48,11 +48,14 @@ func (r *run) release(workErr error) ending {
 	unlocks := make([]pendingUnlock, len(r.locks))
 	e := ending{workErr: workErr, callerErr: contextError(r.caller)}
 	outcome := workSucceeded
+	hurry := r.caller.Done()
 
 	c.mu.Lock()
 	for i, l := range r.locks {
 		unlocks[i].lapse = l.lapse()
 		if isLoss(unlocks[i].lapse) {
+			// The lock may not last, so do not hold up the caller for an unreachable server.
+			hurry = r.ctx.Done()
 			// An interrupted callback must not be recorded as a success for its remaining keys.
 			outcome = workFailed
 		}
@@ -76,22 +79,26 @@ func (r *run) release(workErr error) ending {
 	}
 	c.mu.Unlock()
 
-	e.releases = r.awaitUnlocks(unlocks)
+	e.releases = r.awaitUnlocks(unlocks, hurry)
 	return e
 }
 
 // hasReportedSuccess reports whether the callback itself unlocked a job with a success. The caller must hold the mutex.
 func (l *Lock) hasReportedSuccess() bool { return l.hold.ticket.options.isJobSuccess(l.outcome) }
 
-// lapse returns why the lock was no longer held when its callback finished, or nil. The caller must hold the mutex.
+// lapse returns why the lock was no longer held when its callback finished, or nil. The notice of a limit counts like the loss that it
+// announces. The caller must hold the mutex.
 func (l *Lock) lapse() error {
+	isHeld := l.notHeld() == nil
 	switch {
-	case l.notHeld() == nil:
-		return nil
 	case isLoss(l.err):
 		return l.err
 	case l.hasReportedSuccess():
 		// The callback already unlocked and reported success itself, so the result of that unlock decides.
+		return nil
+	case l.limitNotice != nil:
+		return l.limitNotice
+	case isHeld:
 		return nil
 	}
 	return errReleasedByWork
@@ -101,14 +108,27 @@ func (l *Lock) lapse() error {
 func (r *run) startUnlocks(unlocks []pendingUnlock, outcome *pb.Outcome) {
 	for i := len(r.locks) - 1; i >= 0; i-- {
 		unlocks[i].answer = make(chan error, 1)
+		r.explainUnlock(r.locks[i])
 		r.locks[i].startUnlock(outcome, unlocks[i].answer)
 	}
 }
 
-// awaitUnlocks waits for the unlock results, and returns how each lock ended. Once the caller's context is done, it waits at most
+// explainUnlock makes the lock's unlock tell the server if a limit or an operator stopped the run. The caller must hold the mutex.
+func (r *run) explainUnlock(l *Lock) {
+	switch h := l.hold; {
+	case l.stopped || len(h.entries) > 1:
+		// This run sends no unlock.
+	case r.stop.cause == stoppedByRevocation:
+		h.ticket.stopReason = "REVOKED"
+	case l.limitNotice != nil:
+		h.ticket.stopReason = l.limitNotice.Reason
+	}
+}
+
+// awaitUnlocks waits for the unlock results, and returns how each lock ended. Once hurry is closed, it waits at most
 // shortUnlockTimeout.
-func (r *run) awaitUnlocks(unlocks []pendingUnlock) []release {
-	wait := unlockWait{hurry: r.caller.Done(), disconnected: r.client.disconnected}
+func (r *run) awaitUnlocks(unlocks []pendingUnlock, hurry <-chan struct{}) []release {
+	wait := unlockWait{hurry: hurry, disconnected: r.client.disconnected}
 	releases := make([]release, len(unlocks))
 	for i, unlock := range unlocks {
 		l := r.locks[i]

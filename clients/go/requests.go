@@ -154,7 +154,8 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		t.observer.onContended(body.Contended.Waiters)
 	case *pb.SessionEvent_RevokeRequested:
 		asked := body.RevokeRequested
-		t.noteLimit(asked.TimeLeft, now)
+		t.noteLimit(asked.TimeLeft.AsDuration(), now, "REVOKED", asked.By+" requested its release: "+asked.Reason)
+		s.planLimitCheck(t)
 		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
 	}
 }
@@ -171,7 +172,9 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 	grant := event.GetGranted()
 	length := grant.Ttl.AsDuration()
 	t.noteServed()
-	t.noteLimit(grant.MaxHoldLeft, now)
+	if grant.MaxHoldLeft != nil {
+		t.noteLimit(grant.MaxHoldLeft.AsDuration(), now, "MAX_HOLD", "its maximum hold time is almost over")
+	}
 	if !t.hasNewTTL {
 		t.lease = length
 	}
@@ -181,6 +184,7 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 			t.confirm(c.sent, length, now)
 			s.planRenewal(t, now)
 		}
+		s.planLimitCheck(t)
 		return
 	}
 	t.phase = granted
@@ -213,7 +217,9 @@ func (s *session) handOver(t *ticket, now time.Duration) {
 	t.phase = held
 	s.planLeaseCheck(t)
 	s.planRenewal(t, now)
+	s.planLimitCheck(t)
 	t.observer.onAnswer(nil)
+	t.checkLimit(now)
 }
 
 func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {

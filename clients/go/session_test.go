@@ -51,6 +51,7 @@ func (r *recorder) onQueued(WaitStatus)               { r.events = append(r.even
 func (r *recorder) onAnswer(err error)                { r.events = append(r.events, "answer "+reasonOf(err)) }
 func (r *recorder) onContended(uint64)                { r.events = append(r.events, "contended") }
 func (r *recorder) onReleaseRequested(ReleaseRequest) { r.events = append(r.events, "asked") }
+func (r *recorder) onLimitNear()                      { r.events = append(r.events, "near "+r.limit.notice.Reason) }
 func (r *recorder) onUnlockOverdue()                  { r.events = append(r.events, "overdue") }
 func (r *recorder) enclosingKeys() []string           { return nil }
 func (r *recorder) done(_ any, err error)             { r.events = append(r.events, "done "+reasonOf(err)) }

@@ -22,6 +22,7 @@ type stopCause uint8
 
 const (
 	notStopped stopCause = iota
+	// A lock was lost, or is about to reach its limit.
 	stoppedByLoss
 	stoppedByRevocation
 	stoppedByClose

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "ticketlock/v1"
@@ -20,6 +21,8 @@ type observer interface {
 	onAnswer(err error)
 	onContended(waiters uint64)
 	onReleaseRequested(request ReleaseRequest)
+	// onLimitNear reports that the margin before the ticket's limit has started. The lock is still held.
+	onLimitNear()
 	// onEnded reports that the lock was lost, that its unlock finished, or that the client is closing.
 	onEnded(err error)
 	// onUnlockOverdue reports that no server has answered the unlock within the timeout. The session keeps retrying.
@@ -90,8 +93,9 @@ type ticket struct {
 	ttl, lease time.Duration
 	// The duration of the last lease that the server confirmed.
 	confirmedLength time.Duration
-	// When the lock ends regardless of renewals: the end of MaxHold or a revocation deadline, whichever is earlier, or never.
-	limit time.Duration
+	limit           limit
+	// Why the callback was stopped, which the unlock tells the server: MAX_HOLD, REVOKED or empty.
+	stopReason string
 	// The lock was first requested for a callback, so it can have a margin (see margins.go).
 	isForWork  bool
 	lastChance lastChance
@@ -130,7 +134,7 @@ func (t *ticket) startAgain() {
 	t.phase = waiting
 	t.token = 0
 	t.deadline = 0
-	t.limit = never
+	t.limit = limit{}
 	t.mayExist = false
 	t.wasInQueue = false
 	t.wasFree = false
@@ -143,13 +147,6 @@ func (t *ticket) startAgain() {
 func (t *ticket) noteServed() {
 	t.wasServed = true
 	t.unservedSince = never
-}
-
-// noteLimit records that the lock ends after left, regardless of renewals. A nil value means no limit.
-func (t *ticket) noteLimit(left *durationpb.Duration, now time.Duration) {
-	if left != nil {
-		t.limit = earlier(t.limit, after(now, left.AsDuration()))
-	}
 }
 
 // noteFailedAttempt updates the ticket after its lock call failed. It clears mayExist if the error proves that no server has the ticket.
@@ -462,6 +459,10 @@ func (c *call) message(id uint64, now time.Duration) *pb.SessionCall {
 	case unlockCall:
 		unlock := &pb.UnlockRequest{Key: t.key, FencingToken: c.token, RequestId: t.requestID, Outcome: c.outcome}
 		unlock.Abandoned = t.phase == givenUp
+		unlock.MaxHoldReached = t.stopReason == "MAX_HOLD"
+		if t.stopReason == "REVOKED" {
+			unlock.StoppedByRevoke = proto.Bool(true)
+		}
 		message.Call = &pb.SessionCall_Unlock{Unlock: unlock}
 	case keepaliveCall:
 		// Cancel a request that does not exist. Unlike a get call, this needs no additional permission.

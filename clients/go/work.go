@@ -23,6 +23,9 @@ import (
 // If no server acknowledges the renewals, the callback is cancelled shortly before the lease expires, so that it can stop before the next
 // holder starts. It gets one sixth of the TTL to stop, at most 5 s. It gets no advance notice with NoAutoRenew or a TTL under 3 s.
 //
+// The callback is also cancelled before MaxHold or the deadline of a "ticketlock revoke", by one sixth of that time, at most 5 s. The lock
+// stays held until the callback returns or the time is up, and the call is interrupted with the reason MAX_HOLD or REVOKED.
+//
 // To fail instead of queuing, like [Client.TryLock], set WaitTimeout to time.Nanosecond.
 //
 // The returned error tells you how far the callback got:
@@ -182,7 +185,9 @@ func (r *run) begin(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.ctx.Err(); err != nil {
+	if r.stop.cause == stoppedByLoss {
+		return r.stop.err
+	} else if err := r.ctx.Err(); err != nil {
 		return err
 	}
 

@@ -8,18 +8,23 @@ import java.util.concurrent.CompletableFuture;
 
 /**
  * One call of {@link Client#lock}, and the state behind its {@link Lock}. Only the loop thread may
- * modify it, except for the fields that record what the application has done.
+ * modify it, except for the fields that record what the application has done or been told.
  */
-final class Claim {
+final class Claim implements Alarm.Watched {
   /**
-   * Receives the events that cancel a callback. The {@code on} methods run on the loop thread, so a
-   * slow application listener cannot delay them.
+   * Receives the events that cancel a callback. The {@code on} methods never run on the {@link
+   * Callbacks} thread, so a slow application listener cannot delay them.
    */
   interface Listener {
     /** Any thread may call this. */
     boolean isStopRequested();
 
     void onLost(String key, LockLostException error);
+
+    /**
+     * The lock is still held, but its maximum hold time or a revoke deadline is one margin away.
+     */
+    void onLimitNear(LockLostException notice);
 
     void onClosing();
 
@@ -46,6 +51,9 @@ final class Claim {
 
   /** Why the lock was lost. Null while it is held, or if the application released it. */
   volatile LockLostException reason;
+
+  /** Set once the listener has been told that the lock is about to reach its limit. */
+  volatile LockLostException limitNotice;
 
   /** The unlock outcome that the server acknowledged, or null. */
   volatile Outcome confirmedOutcome;
@@ -101,6 +109,7 @@ final class Claim {
    * Updates {@link #isUnlockedByApplication}. Called on the application's thread before an unlock.
    */
   void noteUnlock() {
+    sessions.alarm.remove(this);
     if (Thread.currentThread() == place.thread() || !sessions.callbacks.isCurrentThread()) {
       isUnlockedByApplication = true;
     }
@@ -173,6 +182,27 @@ final class Claim {
    */
   LockLostException lossAfterUnlock() {
     return reason == null ? hold.ticket.lossDuringUnlock : reason;
+  }
+
+  @Override
+  public long check(long now) {
+    Margin.Times times = hold.times;
+    if (limitNotice == null && now >= times.stopAt()) {
+      String text = "lock " + key() + " is about to be lost: " + times.limit().problem();
+      limitNotice = new LockLostException(times.limit().reason(), text);
+      listener.onLimitNear(limitNotice);
+    }
+    return nextCheck(times);
+  }
+
+  void onTimesChanged() {
+    if (listener != null) {
+      sessions.alarm.plan(nextCheck(hold.times));
+    }
+  }
+
+  private long nextCheck(Margin.Times times) {
+    return limitNotice == null ? times.stopAt() : Clock.NEVER;
   }
 
   void acquire() {
@@ -262,6 +292,18 @@ final class Claim {
     }
   }
 
+  /** Makes the unlock of a {@link Run} tell the server if a limit or an operator stopped it. */
+  void explainUnlock(boolean isSteppingDown) {
+    if (isStopped || hold.claims.size() > 1) {
+      return;
+    }
+    if (isSteppingDown) {
+      hold.ticket.stopReason = "REVOKED";
+    } else if (limitNotice != null) {
+      hold.ticket.stopReason = limitNotice.reason();
+    }
+  }
+
   /**
    * Releases the lock or leaves the queue. The result is false if the claim was already stopped.
    */
@@ -325,6 +367,12 @@ final class Claim {
   }
 
   void onGranted(Ticket ticket) {
+    if (listener != null) {
+      // Check at once, so that no callback starts in the margin of a limit.
+      long next = check(Clock.now());
+      sessions.alarm.add(this);
+      sessions.alarm.plan(next);
+    }
     answer.complete(new Lock(this, ticket));
   }
 
@@ -359,6 +407,7 @@ final class Claim {
    * caller that is waiting for the grant or the unlock. Either can be null.
    */
   void end(LockLostException cause, RuntimeException error) {
+    sessions.alarm.remove(this);
     reason = cause;
     confirmedOutcome = cause == null && error == null ? firstOutcome : null;
     isStopped = true;

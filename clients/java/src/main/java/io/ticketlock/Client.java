@@ -120,6 +120,11 @@ public final class Client implements AutoCloseable {
    * expires, so that it can stop before the next holder starts. It gets one sixth of the TTL to
    * stop, at most 5 s. This requires automatic renewal and a TTL of at least 3 s.
    *
+   * <p>The callback is also cancelled before {@link LockOptions#maxHold} or the deadline of a
+   * {@code ticketlock revoke}, by one sixth of that time, at most 5 s. The lock stays held until
+   * the callback exits or the time is up, and the call is interrupted with the reason {@code
+   * MAX_HOLD} or {@code REVOKED}.
+   *
    * <p>To cancel the call yourself, interrupt the thread. If the call is still waiting for the
    * lock, it throws {@link InterruptedException}. If the callback has started, the call exits with
    * the interrupt status set. There are three special cases:
@@ -233,9 +238,9 @@ public final class Client implements AutoCloseable {
    * holder of the key). It waits indefinitely, even through outages. Setting {@link
    * LockOptions#waitTimeout} is an error, so interrupt the thread to stop waiting.
    *
-   * <p>If the lock is lost or an operator runs {@code ticketlock revoke}, the client interrupts the
-   * callback and waits for it to exit. It then logs the callback's exception, and rejoins the
-   * election after a backoff of up to 5 s.
+   * <p>If the lock is lost or about to reach {@link LockOptions#maxHold}, or an operator runs
+   * {@code ticketlock revoke}, the client interrupts the callback and waits for it to exit. It then
+   * logs the callback's exception, and rejoins the election after a backoff of up to 5 s.
    *
    * <p>The call returns or throws like {@link #run(String, LockOptions, Work)} in these cases:
    *

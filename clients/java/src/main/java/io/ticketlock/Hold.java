@@ -22,6 +22,9 @@ final class Hold implements Ticket.Observer {
   volatile Connection connection;
   final Place place;
 
+  /** A snapshot for other threads. Null until the lock is held. */
+  volatile Margin.Times times;
+
   /** Set if the lock was lost before it was unlocked. */
   LockLostException loss;
 
@@ -215,6 +218,7 @@ final class Hold implements Ticket.Observer {
         sessions.own.putIfAbsent(place, this);
         sessions.lost.onGranted(place);
         nestingEntry = sessions.nesting.add(place.thread(), ticket);
+        times = ticket.margin.times();
         claims.get(0).onGranted(ticket);
       }
     } else if (ticket.phase == Phase.ENDED
@@ -246,6 +250,12 @@ final class Hold implements Ticket.Observer {
   @Override
   public void onReleaseRequested(ReleaseRequest request) {
     claims.forEach(claim -> claim.onReleaseRequested(request));
+  }
+
+  @Override
+  public void onTimesChanged() {
+    times = ticket.margin.times();
+    claims.forEach(Claim::onTimesChanged);
   }
 
   @Override

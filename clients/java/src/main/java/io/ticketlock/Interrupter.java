@@ -1,6 +1,7 @@
 package io.ticketlock;
 
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.Stream;
 
@@ -24,6 +25,8 @@ final class Interrupter {
   /** Bounds the search through an exception's causes, which can be circular. */
   private static final int CAUSES_MAX = 20;
 
+  private static final long NOT_FIRED = -1;
+
   /** The signal of the callback that made this nested call, or null. */
   private final Interrupter enclosing = WORKING.get();
 
@@ -34,10 +37,11 @@ final class Interrupter {
 
   private volatile boolean isWorking;
   private boolean hasInterrupted;
-  private volatile boolean isFired;
 
-  /** The value of {@link InterruptWatch#interrupts} when the signal fired. */
-  private volatile long interruptsAtSignal;
+  /**
+   * The value of {@link InterruptWatch#interrupts} when the signal fired, or {@link #NOT_FIRED}.
+   */
+  private final AtomicLong interruptsAtSignal = new AtomicLong(NOT_FIRED);
 
   /**
    * The application interrupted this call, either in a wait or in a callback that did not handle
@@ -48,18 +52,20 @@ final class Interrupter {
   /** The value of {@link InterruptWatch#interrupts} when the callback started. */
   private long interruptsAtStart;
 
-  /** Fires the signal. Only the loop thread calls this, and it never blocks. */
+  /** Fires the signal. Never blocks. */
   void fire(Senders senders) {
-    if (!isFired) {
-      interruptsAtSignal = watch.interrupts.get();
-      isFired = true;
+    if (interruptsAtSignal.compareAndSet(NOT_FIRED, watch.interrupts.get())) {
       senders.send(this::interrupt);
     }
   }
 
+  private boolean isFired() {
+    return interruptsAtSignal.get() != NOT_FIRED;
+  }
+
   /** True if this signal or that of an enclosing callback has fired. */
   private boolean isRequested() {
-    return isFired || isEnclosingStopped();
+    return isFired() || isEnclosingStopped();
   }
 
   /**
@@ -77,7 +83,7 @@ final class Interrupter {
 
   /** True if the application interrupted the thread after this or an enclosing signal fired. */
   boolean isInterruptedSinceSignal() {
-    if (isFired && watch.interrupts.get() > interruptsAtSignal) {
+    if (isFired() && watch.interrupts.get() > interruptsAtSignal.get()) {
       return true;
     }
     return enclosing != null && enclosing.isInterruptedSinceSignal();
@@ -121,7 +127,7 @@ final class Interrupter {
   boolean beginWork() {
     guard.lock();
     try {
-      if (isFired) {
+      if (isFired()) {
         return false;
       }
       isWorking = true;
@@ -181,7 +187,7 @@ final class Interrupter {
   /** Delivers the interrupt of this or an enclosing signal, in case its sender has not run yet. */
   private void sendPending() {
     for (Interrupter signal = this; signal != null; signal = signal.enclosing) {
-      if (signal.isFired) {
+      if (signal.isFired()) {
         signal.interrupt();
       }
     }

@@ -44,9 +44,13 @@ final class Leases {
     }
   }
 
-  /** Schedules an expiry scan for a held lock whose {@link Margin#checkAt} has changed. */
+  /**
+   * Schedules an expiry scan for a held lock whose {@link Margin} has changed, and tells its
+   * observer.
+   */
   void planExpiryScan(Ticket ticket, long now) {
     expiryAt = Math.min(expiryAt, Math.max(ticket.margin.checkAt(), now + INTERVAL_MIN_NANOS));
+    ticket.observer.onTimesChanged();
   }
 
   /** Stops renewing a lock so that it expires, even though it may still be on the stream. */

@@ -108,6 +108,7 @@ public final class Lock implements AutoCloseable {
    *
    * <ul>
    *   <li>The call times out.
+   *   <li>The lock is about to reach {@link LockOptions#maxHold} or a revoke deadline.
    *   <li>Another lock of the same {@code runMany} call is lost.
    *   <li>An operator asks a {@code lead} callback to release its lock.
    *   <li>An enclosing callback is cancelled.

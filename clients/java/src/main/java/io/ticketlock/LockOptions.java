@@ -75,6 +75,9 @@ public final class LockOptions {
   /**
    * Limits how long the lock can be held. After this time it is lost, regardless of renewals. 100
    * years or more means no limit. Default: no limit.
+   *
+   * <p>A {@link Client#run} callback is cancelled earlier by one sixth of this time, at most 5 s,
+   * and then counts as interrupted.
    */
   public LockOptions maxHold(Duration maxHold) {
     LockRequest.Builder request = terms.toBuilder().setMaxHold(duration("maxHold", maxHold));
@@ -257,7 +260,8 @@ public final class LockOptions {
   /**
    * Sets a listener that is called when an operator asks you to release the lock with {@code
    * ticketlock revoke}. Unlock before {@link ReleaseRequest#within()} elapses, or you lose the
-   * lock.
+   * lock. A {@link Client#run} callback is cancelled when one sixth of that time is left, at most 5
+   * s.
    */
   public LockOptions onReleaseRequested(Consumer<ReleaseRequest> onReleaseRequested) {
     this.onReleaseRequested = onReleaseRequested;

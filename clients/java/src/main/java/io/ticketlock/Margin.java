@@ -7,10 +7,25 @@ import java.util.concurrent.TimeUnit;
  * is given up before the ticket's deadline, so that the callback can stop before the next holder
  * starts. Other locks have a margin of 0, and are lost at their deadline.
  *
+ * <p>A {@link Limit} has a margin of its own. At its start, callbacks are cancelled, but the lock
+ * stays held and is still renewed.
+ *
  * <p>Invariant: no lock is given up before its deadline unless a <i>last-chance renewal</i> has
  * timed out. Its timeout is half the margin, at most 1 s.
  */
 final class Margin {
+  /**
+   * A known end of the lock, which no renewal can postpone: its maximum hold time or a revoke
+   * deadline. Its margin lasts for {@code nanos} from {@code start}.
+   */
+  record Limit(long start, long nanos, String reason, String problem) {}
+
+  /**
+   * What the {@link Alarm} needs to know about a held lock. {@code limit} is null if there is none,
+   * and {@code stopAt} is when to cancel the callbacks because of it.
+   */
+  record Times(long stopAt, Limit limit) {}
+
   private static final long LEASE_MIN_NANOS = TimeUnit.SECONDS.toNanos(3);
   private static final long MARGIN_MAX_NANOS = TimeUnit.SECONDS.toNanos(5);
   private static final long LAST_CHANCE_TIMEOUT_MAX_NANOS = TimeUnit.SECONDS.toNanos(1);
@@ -23,10 +38,13 @@ final class Margin {
   /** The original request for this lock came from a {@link Run}, which executes a callback. */
   boolean isForWork;
 
-  /** When the maximum hold time or a revoke deadline expires. No renewal can extend past it. */
-  long limit = Clock.NEVER;
-
   private final Ticket ticket;
+
+  /** The limit whose margin starts first, or null. */
+  private Limit limit;
+
+  /** The earliest end of any limit. */
+  private long limitEnd = Clock.NEVER;
 
   /** The latest confirmation was for less than a full lease. */
   private boolean isShortened;
@@ -43,9 +61,33 @@ final class Margin {
     this.ticket = ticket;
   }
 
+  /**
+   * Records that the lock ends after {@code left}. The server repeats a limit after a reconnect,
+   * which must not shorten its margin.
+   */
+  void addLimit(long now, long left, String reason, String problem) {
+    long end = Clock.after(now, left);
+    long nanos = Math.min(left / 6, MARGIN_MAX_NANOS);
+    limitEnd = Math.min(limitEnd, end);
+    if (limit == null || end - nanos < limit.start()) {
+      limit = new Limit(end - nanos, nanos, reason, problem);
+    }
+  }
+
+  void clearLimits() {
+    limit = null;
+    limitEnd = Clock.NEVER;
+  }
+
+  Times times() {
+    return new Times(stopAt(), limit);
+  }
+
+  /**
+   * The margin of the current lease. The last lease before a limit has that of the limit instead.
+   */
   long nanos() {
-    boolean isLastLease = limit != Clock.NEVER && (isShortened || ticket.leaseEnd >= limit);
-    if (!isForWork || !ticket.autoRenew || ticket.lease < LEASE_MIN_NANOS || isLastLease) {
+    if (!isForWork || !ticket.autoRenew || ticket.lease < LEASE_MIN_NANOS || isLastLease()) {
       return 0;
     }
     return Math.min(ticket.lease / 6, MARGIN_MAX_NANOS);
@@ -93,5 +135,19 @@ final class Margin {
     if (hasMovedDeadline) {
       lastChanceSince = Clock.NEVER;
     }
+  }
+
+  private long stopAt() {
+    if (!isLastLease()) {
+      return limit == null ? Clock.NEVER : limit.start();
+    }
+    // A limit counts from the arrival of a message, which may have been late. The deadline allows
+    // for that, and for clock drift.
+    return Math.min(limit.start(), ticket.deadline - Math.min(limit.nanos(), ticket.lease / 6));
+  }
+
+  /** True if the current lease reaches a limit, so that no renewal could extend it. */
+  private boolean isLastLease() {
+    return limit != null && (isShortened || ticket.leaseEnd >= limitEnd);
   }
 }

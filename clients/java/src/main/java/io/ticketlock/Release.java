@@ -14,7 +14,10 @@ record Release(String key, Status status, LockLostException loss) {
     HELD,
     /** The lock was held throughout the callback, but no server acknowledged a success. */
     UNCONFIRMED,
-    /** The lock was no longer guaranteed to be held when the callback finished. */
+    /**
+     * The lock was no longer guaranteed to be held when the callback finished, or its end had been
+     * announced.
+     */
     LAPSED,
     /** The unlock revealed a loss that may have happened before the callback finished. */
     LOST

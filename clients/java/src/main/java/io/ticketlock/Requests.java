@@ -138,6 +138,10 @@ final class Requests {
       if (outcome != null) {
         request.setOutcome(outcome);
       }
+      request.setMaxHoldReached(ticket.stopReason.equals("MAX_HOLD"));
+      if (ticket.stopReason.equals("REVOKED")) {
+        request.setStoppedByRevoke(true);
+      }
       Call call = new Call(Kind.UNLOCK, request.build(), ticket, null);
       call.started = now;
       ticket.phase = Phase.UNLOCKING;

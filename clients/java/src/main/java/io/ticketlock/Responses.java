@@ -109,8 +109,11 @@ final class Responses {
           notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
       case REVOKE_REQUESTED -> {
         RevokeRequested asked = event.getRevokeRequested();
-        long revokedAt = Clock.after(now, Messages.nanos(asked.getTimeLeft()));
-        ticket.margin.limit = Math.min(ticket.margin.limit, revokedAt);
+        String problem = asked.getBy() + " requested its release: " + asked.getReason();
+        ticket.margin.addLimit(now, Messages.nanos(asked.getTimeLeft()), "REVOKED", problem);
+        if (ticket.phase == Phase.HELD) {
+          leases.planExpiryScan(ticket, now);
+        }
         ReleaseRequest request =
             new ReleaseRequest(
                 asked.getBy(), asked.getReason(), Messages.fromProto(asked.getTimeLeft()));
@@ -137,10 +140,11 @@ final class Responses {
     }
     ticket.phase = Phase.GRANTED;
     ticket.token = granted.getFencingToken();
-    ticket.margin.limit =
-        granted.hasMaxHoldLeft()
-            ? Clock.after(now, Messages.nanos(granted.getMaxHoldLeft()))
-            : Clock.NEVER;
+    ticket.margin.clearLimits();
+    if (granted.hasMaxHoldLeft()) {
+      long left = Messages.nanos(granted.getMaxHoldLeft());
+      ticket.margin.addLimit(now, left, "MAX_HOLD", "its maximum hold time is almost over");
+    }
     ticket.lowestValid = granted.getLowestValid();
     ticket.previousOutcome = granted.getPreviousOutcome();
     ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();

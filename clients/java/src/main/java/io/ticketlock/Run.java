@@ -224,11 +224,15 @@ final class Run {
     }
   }
 
-  /** Returns the result of {@link Claim#findLoss} for each claim, including nulls. */
+  /**
+   * Returns the loss of each claim, or null. The notice of a limit counts like the loss that it
+   * announces, unless the callback has recorded the job's success itself.
+   */
   private List<LockLostException> findLosses() {
     List<LockLostException> losses = new ArrayList<>(claims.size());
     for (Claim claim : claims) {
-      losses.add(claim.findLoss());
+      LockLostException loss = claim.findLoss();
+      losses.add(loss != null || claim.hasJobSucceeded() ? loss : claim.limitNotice);
     }
     return losses;
   }
@@ -255,7 +259,11 @@ final class Run {
       claim.noteUnlock();
       CompletableFuture<Boolean> result = new CompletableFuture<>();
       unlocks[index] = result;
-      tasks.add(() -> claim.unlock(outcome, result));
+      tasks.add(
+          () -> {
+            claim.explainUnlock(stop.revocation != null);
+            claim.unlock(outcome, result);
+          });
     }
     // Post the unlocks as a single task, so that they share a message and a commit.
     sessions.loop.post(() -> tasks.forEach(Runnable::run));

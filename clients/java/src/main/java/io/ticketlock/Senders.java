@@ -11,7 +11,7 @@ import java.util.concurrent.TimeUnit;
  * Sends a client's interrupts off the loop thread. {@link Thread#interrupt} blocks while its target
  * does I/O on a file channel, which must delay neither renewals nor other interrupts. So each
  * interrupt gets its own thread, and queues for the client's spare thread only if none can start.
- * Its methods must run on the loop thread.
+ * Thread-safe.
  */
 final class Senders {
   /**
@@ -35,7 +35,7 @@ final class Senders {
       new ScheduledThreadPoolExecutor(
           1, task -> Threads.daemon(task, THREAD_NAME), new ThreadPoolExecutor.DiscardPolicy());
 
-  private long backoffEnd;
+  private volatile long backoffEnd;
 
   Senders() {
     spare.setRemoveOnCancelPolicy(true);
@@ -59,8 +59,8 @@ final class Senders {
   }
 
   /** Runs a short task on the spare thread after a delay, even if {@link #stop} comes first. */
-  Future<?> schedule(long seconds, Runnable task) {
-    return spare.schedule(task, seconds, TimeUnit.SECONDS);
+  Future<?> schedule(long nanos, Runnable task) {
+    return spare.schedule(task, nanos, TimeUnit.NANOSECONDS);
   }
 
   /** Lets the spare thread exit once all of its tasks have run or been cancelled. */

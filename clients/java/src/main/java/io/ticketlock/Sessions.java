@@ -35,6 +35,7 @@ final class Sessions {
 
   final Loop loop = new Loop(this::step);
   final Senders senders = new Senders();
+  final Alarm alarm = new Alarm(senders);
   final Callbacks callbacks;
   final Log log;
   final Partitions partitions;

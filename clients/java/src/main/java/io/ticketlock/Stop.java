@@ -2,12 +2,14 @@ package io.ticketlock;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 
 /**
- * Cancellation for one {@link Run}. The loop reports four causes: a lost lock, the client closing,
- * an operator's release request to a leader, and the deadline. Each aborts the wait for a lock or
- * fires the {@link Interrupter}. The interrupter tracks the other two causes: an interrupt from the
- * application, and the cancellation of an enclosing callback.
+ * Cancellation for one {@link Run}. The client reports five causes: a lost lock, a lock that is
+ * about to reach its limit, the client closing, an operator's release request to a leader, and the
+ * deadline. Each aborts the wait for a lock or fires the {@link Interrupter}. The interrupter
+ * tracks the other two causes: an interrupt from the application, and the cancellation of an
+ * enclosing callback.
  */
 final class Stop implements Claim.Listener {
   /** A warning is logged if the callback is still running this long after its lock was lost. */
@@ -104,9 +106,15 @@ final class Stop implements Claim.Listener {
     stop(error);
     if (warningTimer == null) {
       // Do not use the loop's timers, which stop once the client is closed.
-      warningTimer = sessions.senders.schedule(WARNING_SECONDS, () -> warnIfWorking(key));
+      long delay = TimeUnit.SECONDS.toNanos(WARNING_SECONDS);
+      warningTimer = sessions.senders.schedule(delay, () -> warnIfWorking(key));
       cancelWarningUnlessWorking();
     }
+  }
+
+  @Override
+  public void onLimitNear(LockLostException notice) {
+    stop(notice);
   }
 
   @Override

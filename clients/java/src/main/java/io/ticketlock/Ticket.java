@@ -44,6 +44,12 @@ final class Ticket {
 
     default void onReleaseRequested(ReleaseRequest request) {}
 
+    /**
+     * Called when the {@link Margin#times} of a held lock may have changed. Unlike the other
+     * notifications, this one is not deferred, so it must not call the session.
+     */
+    default void onTimesChanged() {}
+
     default void onLost(LockLostException error) {}
 
     /**
@@ -197,6 +203,11 @@ final class Ticket {
   boolean isRenewing;
 
   String expiryReason = "EXPIRED";
+
+  /**
+   * Why the callback was stopped, which the unlock tells the server: MAX_HOLD, REVOKED or empty.
+   */
+  String stopReason = "";
 
   /**
    * A loss that the server reported while the unlock was outstanding, or null. Application threads

@@ -7,7 +7,8 @@ package io.ticketlock;
  * first of these that applies:
  *
  * <ul>
- *   <li>the reason why the lock was lost, if that happened before the callback exited;
+ *   <li>the reason why the lock was lost, if that happened or was announced before the callback
+ *       exited;
  *   <li>{@code CANCELLED} or {@code CLOSED}, if the callback threw after it was cancelled. With
  *       {@link LockOptions#once} or {@link LockOptions#sequence}, returning also counts;
  *   <li>the reason of a Ticketlock exception that the callback threw, for example from a nested

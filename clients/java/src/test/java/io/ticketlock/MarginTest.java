@@ -37,11 +37,35 @@ class MarginTest extends ScriptedSession {
   }
 
   @Test
-  void aLeaseThatReachesARevokeHasNoMargin() {
+  void aLeaseThatReachesARevokeHasTheMarginOfTheRevoke() {
     Ticket ticket = holdForWork();
-    receive("events { id: %d revoke_requested { time_left { seconds: 28 } } }", ticket.callId);
+    revoke(ticket, 24);
+    assertEquals(now + seconds(20), ticket.margin.times().stopAt());
     events();
     expectLossAfter(29_400);
+  }
+
+  @Test
+  void aLimitIsNotPostponed() {
+    Ticket ticket = holdForWork();
+    revoke(ticket, 12);
+    now += seconds(6);
+    revoke(ticket, 6);
+    revoke(ticket, 60);
+    assertEquals(now + seconds(4), ticket.margin.times().stopAt());
+  }
+
+  @Test
+  void aLimitFollowsTheLastLease() {
+    Ticket ticket = requestForWork(new LockOptions());
+    answer(onlyCall(), "granted { ttl { seconds: 30 } max_hold_left { seconds: 60 } }");
+    assertEquals(now + seconds(55), ticket.margin.times().stopAt());
+
+    // The server's clock is ahead, or the grant arrived late.
+    now += seconds(20);
+    session.extend(ticket, null, (response, error) -> {});
+    answer(onlyCall(), RENEWED.replace("30", "20"));
+    assertEquals(now + millis(14_600), ticket.margin.times().stopAt());
   }
 
   @Test
@@ -139,6 +163,11 @@ class MarginTest extends ScriptedSession {
     answer(onlyCall(), GRANT);
     assertEquals(List.of("k answer"), events());
     return ticket;
+  }
+
+  private void revoke(Ticket ticket, int seconds) {
+    receive(
+        "events { id: %d revoke_requested { time_left { seconds: %d } } }", ticket.callId, seconds);
   }
 
   private void expectLossAfter(long millis) {

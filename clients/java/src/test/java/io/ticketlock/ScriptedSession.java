@@ -117,6 +117,10 @@ abstract class ScriptedSession {
             getClass().getClassLoader(),
             types,
             (it, method, values) -> {
+              if (method.getName().equals("onTimesChanged")) {
+                // The application does not see this one.
+                return null;
+              }
               String reason = "";
               if (values != null && values[0] instanceof TicketlockException error) {
                 lastError = error;

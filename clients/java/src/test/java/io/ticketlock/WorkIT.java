@@ -71,6 +71,31 @@ class WorkIT extends WithServers {
   }
 
   @Test
+  void aReentryIsToldOfTheLimitButAPlainLockIsNot() throws Exception {
+    LockOptions reentrant = new LockOptions().reentrant();
+    try (Lock lock = client.lock("k", new LockOptions().maxHold(Duration.ofSeconds(12)))) {
+      assertFails("MAX_HOLD", () -> client.run("k", reentrant, inner -> awaitInterrupt()));
+      assertThrows(LockLostException.class, () -> client.run("k", reentrant, inner -> fail()));
+      assertTrue(lock.isHeld());
+      assertFalse(lock.isStopRequested());
+    }
+  }
+
+  @Test
+  void aJobCanReportItsSuccessInTheMargin() throws Exception {
+    LockOptions job = new LockOptions().once("1").maxHold(Duration.ofSeconds(12));
+    client.run(
+        "k",
+        job,
+        lock -> {
+          awaitInterrupt();
+          lock.unlock(true, "");
+          return null;
+        });
+    assertFails("ALREADY_DONE", () -> other.lock("k", job));
+  }
+
+  @Test
   void aCallbackThatHangsDoesNotDelayTheSignal() {
     CompletableFuture<Void> end = new CompletableFuture<>();
     client.sessions.callbacks.run(end::join);
