@@ -21,8 +21,8 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.LinkedBlockingQueue;
 
 /**
- * Runs the shared tests of run, runMany and lead: reads commands from standard input, and prints
- * events.
+ * Runs the shared tests of run, runMany, lead and withLock: reads commands from standard input, and
+ * prints events.
  */
 final class WorkAgent {
   private static final boolean HAS_TIMESTAMPS = System.getenv("AGENT_TIMESTAMPS") != null;
@@ -48,9 +48,9 @@ final class WorkAgent {
 
   private void execute(String[] command) {
     switch (command[0]) {
-      case "run", "many", "lead" -> new WorkCall(command).start();
+      case "run", "many", "lead", "with" -> new WorkCall(command).start();
       case "cancel" -> calls.get(command[1]).thread.interrupt();
-      case "return", "fail", "succeed" ->
+      case "return", "fail", "succeed", "close_in" ->
           calls.get(command[1]).steps.add(new Step(command[0], null));
       case "close" -> new Thread(this::close).start();
       default -> throw new IllegalArgumentException("unknown command " + command[0]);
@@ -88,7 +88,9 @@ final class WorkAgent {
     return "INVALID";
   }
 
-  /** What the work does next: "return", "fail", "succeed", or "call" with a nested call. */
+  /**
+   * What the work does next: "return", "fail", "succeed", "close_in", or "call" with a nested call.
+   */
   private record Step(String action, WorkCall nested) {}
 
   private final class WorkCall {
@@ -137,6 +139,9 @@ final class WorkAgent {
       Client chosen = via == null ? client : new Client("http://" + via, new ClientOptions());
       switch (form) {
         case "run" -> chosen.run(key, options(), timeout, lock -> work(List.of(lock)));
+        case "with" ->
+            chosen.withLock(
+                key, options().onLost(loss -> print("told")), lock -> work(List.of(lock)));
         case "many" -> {
           List<String> keys = key.equals("-") ? List.of() : List.of(key.split(",", -1));
           chosen.runMany(keys, options(), timeout, locks -> work(locks.values()));
@@ -176,8 +181,12 @@ final class WorkAgent {
 
       try {
         Step step = nextStep();
-        while (step.nested() != null) {
-          callNested(step.nested(), locks.iterator().next());
+        while (step.nested() != null || step.action().equals("close_in")) {
+          if (step.nested() == null) {
+            close();
+          } else {
+            callNested(step.nested(), locks.iterator().next());
+          }
           step = nextStep();
         }
         if (step.action().equals("fail")) {

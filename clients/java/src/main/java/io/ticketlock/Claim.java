@@ -5,6 +5,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * One call of {@link Client#lock}, and the state behind its {@link Lock}. Only the loop thread may
@@ -46,6 +47,15 @@ final class Claim implements Alarm.Watched {
    */
   Listener listener;
 
+  /**
+   * Set before the request is made if the claim belongs to a <i>block</i>, the callback of {@link
+   * Client#withLock}. {@link Client#close} waits for it, but does not interrupt it.
+   */
+  boolean isForBlock;
+
+  /** Set once a block has been told that the client is closing. The claim still has its lock. */
+  volatile LockLostException closeNotice;
+
   /** True once the unlock has started or the claim has ended. */
   volatile boolean isStopped;
 
@@ -83,6 +93,8 @@ final class Claim implements Alarm.Watched {
 
   /** The callers waiting for the unlock. Only the first can be told that it released the lock. */
   private final List<CompletableFuture<Boolean>> unlocking = new ArrayList<>(1);
+
+  private final AtomicBoolean hasCalledOnLost = new AtomicBoolean();
 
   private CompletableFuture<Boolean> firstUnlock;
 
@@ -166,7 +178,7 @@ final class Claim implements Alarm.Watched {
       noteEndSeen(hold.ticket.deadline);
     }
     if (listener == null) {
-      return isLost;
+      return isLost || closeNotice != null;
     }
 
     if (isLost && !listener.isStopRequested()) {
@@ -308,6 +320,11 @@ final class Claim implements Alarm.Watched {
    * Releases the lock or leaves the queue. The result is false if the claim was already stopped.
    */
   void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
+    if (closeNotice != null && !isUnlockedByApplication) {
+      // An onLost listener is cleaning up, but the block is still running.
+      result.complete(false);
+      return;
+    }
     if (!isStopped) {
       firstUnlock = result;
       firstOutcome = outcome;
@@ -391,6 +408,12 @@ final class Claim implements Alarm.Watched {
     }
   }
 
+  /** Reports the lock as lost to a block, which keeps it until it exits. */
+  void announceClose(LockLostException notice) {
+    closeNotice = notice;
+    callOnLost(notice);
+  }
+
   void onUnlockResult(RuntimeException error) {
     for (CompletableFuture<Boolean> result : unlocking) {
       if (error == null) {
@@ -416,13 +439,19 @@ final class Claim implements Alarm.Watched {
     if (cause != null && listener != null) {
       listener.onLost(key(), cause);
     }
-    if (cause != null && options.onLost != null) {
-      sessions.callbacks.run(() -> options.onLost.accept(cause));
+    if (cause != null) {
+      callOnLost(cause);
     }
     if (error != null) {
       answer.completeExceptionally(error);
     }
     onUnlockResult(error);
+  }
+
+  private void callOnLost(LockLostException cause) {
+    if (options.onLost != null && !hasCalledOnLost.getAndSet(true)) {
+      sessions.callbacks.run(() -> options.onLost.accept(cause));
+    }
   }
 
   /** Runs a queue listener unless the wait is over by then, when a position would only confuse. */
@@ -440,7 +469,7 @@ final class Claim implements Alarm.Watched {
     if (!isStopped) {
       hold.expireIfDue();
     }
-    if (isStopped && sessions.isClosing) {
+    if (closeNotice != null || isStopped && sessions.isClosing) {
       result.completeExceptionally(Sessions.closedError());
     } else if (isStopped) {
       result.completeExceptionally(

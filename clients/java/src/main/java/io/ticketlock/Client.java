@@ -274,18 +274,7 @@ public final class Client implements AutoCloseable {
    * @throws NotAcquiredException if the lock is not granted, for example because the wait times out
    */
   public Lock lock(String key, LockOptions options) throws InterruptedException {
-    if (Thread.interrupted()) {
-      throw new InterruptedException();
-    }
-    Claim claim = request(key, options);
-    try {
-      return Waits.get(claim.answer);
-    } catch (InterruptedException error) {
-      sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
-      throw error;
-    } catch (ExecutionException error) {
-      throw Sessions.forCaller(error.getCause());
-    }
+    return acquire(new Claim(sessions, key, options));
   }
 
   /** Returns the lock if it is available without queuing, or {@code null} otherwise. */
@@ -333,13 +322,20 @@ public final class Client implements AutoCloseable {
    * callback throws, you get that exception instead, with the loss attached as a suppressed
    * exception.
    *
+   * <p>{@link #close} sets {@link Lock#isStopRequested}, and waits up to 5 s for the callback. The
+   * unlock then reports failure, unless the callback has called {@link Lock#unlock(boolean,
+   * String)}.
+   *
    * <p>With {@link LockOptions#once}, {@link LockOptions#sequence} or {@link
    * LockOptions#recordRun}, it also throws if the server did not acknowledge the success.
    */
   public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work)
       throws E, InterruptedException {
     Arguments.required("work", work);
-    Lock lock = lock(key, options);
+    Claim claim = new Claim(sessions, key, options);
+    claim.isForBlock = true;
+    Lock lock = acquire(claim);
+
     T result;
     try {
       result = lock.runBlock(work);
@@ -457,6 +453,11 @@ public final class Client implements AutoCloseable {
    *   <li>A lock from {@link #run}, {@link #runMany} or {@link #lead} is released when its callback
    *       exits. The client interrupts the callback and waits. If the callback is still running
    *       after 5 s, its lock is treated as lost and expires with its lease.
+   *   <li>The same applies to {@link #withLock} and {@link #runWithLock}, except that the client
+   *       does not interrupt the callback. It sets {@link Lock#isStopRequested} and calls the
+   *       {@link LockOptions#onLost} listener with reason {@code CLOSED}. If such a callback calls
+   *       this method itself, the method returns without waiting for it, and it has the rest of the
+   *       5 s to exit.
    *   <li>For any other lock, the client first calls the {@link LockOptions#onLost} listener with
    *       reason {@code CLOSED}. It waits up to 1 s for these listeners, and then releases the
    *       locks.
@@ -464,18 +465,18 @@ public final class Client implements AutoCloseable {
    */
   @Override
   public void close() {
-    sessions.<Void>ask(
-        result -> {
-          sessions.close();
-          result.complete(null);
-        });
+    Thread caller = Thread.currentThread();
+    CompletableFuture<Void> closed =
+        sessions.ask(result -> result.complete(sessions.close(caller)));
     sessions.callbacks.runPendingIfInCallback();
-    Waits.join(sessions.closed);
+    Waits.join(closed);
     sessions.log.flush();
   }
 
   Lock lockUninterruptibly(String key, LockOptions options) {
-    return Sessions.join(request(key, options).answer);
+    Claim claim = new Claim(sessions, key, options);
+    sessions.loop.post(claim::acquire);
+    return Sessions.join(claim.answer);
   }
 
   private static Map<String, Lock> byKey(List<Lock> locks) {
@@ -486,10 +487,20 @@ public final class Client implements AutoCloseable {
     return Collections.unmodifiableMap(byKey);
   }
 
-  private Claim request(String key, LockOptions options) {
-    Claim claim = new Claim(sessions, key, options);
+  private Lock acquire(Claim claim) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
     sessions.loop.post(claim::acquire);
-    return claim;
+    try {
+      return Waits.get(claim.answer);
+    } catch (InterruptedException error) {
+      claim.noteUnlock();
+      sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
+      throw error;
+    } catch (ExecutionException error) {
+      throw Sessions.forCaller(error.getCause());
+    }
   }
 
   private Message call(String key, Message request) {

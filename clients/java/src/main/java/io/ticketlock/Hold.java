@@ -164,9 +164,9 @@ final class Hold implements Ticket.Observer {
   }
 
   /**
-   * Tells the claims that the client is closing, without releasing the lock. A {@link Run} that
-   * holds the lock is cancelled but keeps its claim; all other claims end. Returns true if an
-   * {@code onLost} listener will be called.
+   * Tells the claims that the client is closing, without releasing the lock. A {@link Run} or a
+   * block that holds the lock is told to stop but keeps its claim; all other claims end. Returns
+   * true if an {@code onLost} listener will be called.
    */
   boolean announceClose() {
     boolean isTold = false;
@@ -176,12 +176,22 @@ final class Hold implements Ticket.Observer {
       } else if (claim.listener != null) {
         claim.listener.onClosing();
       } else {
-        claim.end(closedLoss(), null);
+        // A block that has called System.exit never continues, so there is nothing to wait for.
+        if (claim.isForBlock && !JvmShutdown.isExiting(place.thread())) {
+          claim.announceClose(closedLoss());
+        } else {
+          claim.end(closedLoss(), null);
+        }
         isTold |= claim.options.onLost != null;
       }
     }
     claims.removeIf(claim -> claim.isStopped);
     return isTold;
+  }
+
+  /** True if a block of this thread holds the lock. */
+  boolean isHeldByBlockOf(Thread thread) {
+    return place.thread() == thread && claims.stream().anyMatch(claim -> claim.isForBlock);
   }
 
   /** Lets the lease expire, because the callback is still running when closing times out. */

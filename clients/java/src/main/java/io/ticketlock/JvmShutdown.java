@@ -1,5 +1,7 @@
 package io.ticketlock;
 
+import java.util.stream.Stream;
+
 /**
  * Detects that the JVM is shutting down. It registers no shutdown hook, which would keep the
  * application's class loader alive and could start later than the application's own hooks.
@@ -26,6 +28,22 @@ final class JvmShutdown {
       return true;
     } catch (SecurityException denied) {
       isDenied = true;
+      return false;
+    }
+  }
+
+  /** True if the thread is inside {@link System#exit}, from which it will not return. */
+  static boolean isExiting(Thread thread) {
+    if (!hasBegun()) {
+      return false;
+    }
+    try {
+      return Stream.of(thread.getStackTrace())
+          .anyMatch(
+              frame ->
+                  frame.getClassName().equals("java.lang.Shutdown")
+                      && frame.getMethodName().equals("exit"));
+    } catch (SecurityException denied) {
       return false;
     }
   }

@@ -224,9 +224,16 @@ public final class Lock implements AutoCloseable {
 
   /**
    * Releases the lock at the end of a critical section that relied on it. Unlike {@link #close()},
-   * this also throws if closing the client has already released the lock.
+   * this also throws if the client was closed during the critical section.
    */
   void endWork(Outcome outcome) {
+    LockLostException notice = claim.closeNotice;
+    if (notice != null && !claim.hasJobSucceeded()) {
+      // The block was told to stop, so it may not have finished.
+      close(Messages.FAILURE);
+      throw notice.copy();
+    }
+
     close(outcome);
     if (claim.reason != null) {
       throw claim.reason.copy();
@@ -271,7 +278,8 @@ public final class Lock implements AutoCloseable {
 
   private long validNanos() {
     long deadline = ticket.deadline;
-    long nanos = claim.isStopped ? 0 : Math.max(0, deadline - Clock.now());
+    boolean isOver = claim.isStopped || claim.closeNotice != null;
+    long nanos = isOver ? 0 : Math.max(0, deadline - Clock.now());
     if (nanos == 0) {
       claim.noteEndSeen(deadline);
     }

@@ -24,7 +24,7 @@ import java.util.function.Consumer;
 final class Sessions {
   /**
    * The maximum time that closing waits for {@code onLost} listeners, for the callback of each
-   * {@link Run}, and for unlocks.
+   * {@link Run} and block, and for unlocks.
    */
   private static final long CLOSE_NANOS = TimeUnit.SECONDS.toNanos(5);
 
@@ -53,7 +53,13 @@ final class Sessions {
   final CountDownLatch closing = new CountDownLatch(1);
 
   /** Completed when the client has finished closing. */
-  final CompletableFuture<Void> closed = new CompletableFuture<>();
+  private final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+  /** The threads that have closed the client from inside a block, and must not wait for it. */
+  private final Set<Thread> closingBlocks = new HashSet<>();
+
+  /** Completed when closing has nothing left to wait for but the {@link #closingBlocks}. */
+  private final CompletableFuture<Void> closedExceptBlocks = new CompletableFuture<>();
 
   /** True once the client starts closing and rejects new requests. Any thread may read it. */
   volatile boolean isClosing;
@@ -186,10 +192,11 @@ final class Sessions {
 
   /**
    * Starts closing the client. Notifies the holders, and releases their locks once the {@code
-   * onLost} listeners have returned or {@link #CALLBACK_NANOS} has passed. A {@link Run} releases
-   * its own locks when its callback exits. The connections are closed last.
+   * onLost} listeners have returned or {@link #CALLBACK_NANOS} has passed. A {@link Run} or a block
+   * releases its own locks when its callback exits. The connections are closed last. Returns what
+   * the caller must wait for.
    */
-  void close() {
+  CompletableFuture<Void> close(Thread caller) {
     if (!isClosing) {
       isClosing = true;
       closing.countDown();
@@ -208,6 +215,12 @@ final class Sessions {
         releaseAll();
       }
     }
+
+    if (holds.stream().anyMatch(hold -> hold.isHeldByBlockOf(caller))) {
+      closingBlocks.add(caller);
+      return closedExceptBlocks;
+    }
+    return closed;
   }
 
   private boolean startSignalThreads() {
@@ -217,7 +230,7 @@ final class Sessions {
   private void releaseAll() {
     isReleasing = true;
     for (Hold hold : List.copyOf(holds)) {
-      // Any remaining claim belongs to a Run, which releases the lock when its callback finishes.
+      // Any remaining claim belongs to a callback, which releases the lock when it exits.
       if (hold.claims.isEmpty()) {
         hold.release(null);
       }
@@ -230,9 +243,13 @@ final class Sessions {
       deadline = Math.min(deadline, connections.get(index).step());
     }
     if (isReleasing
-        && holds.isEmpty()
+        && holds.stream().allMatch(hold -> closingBlocks.contains(hold.place.thread()))
         && connections.stream().noneMatch(connection -> connection.session.hasUnlocks())) {
-      finish();
+      if (holds.isEmpty()) {
+        finish();
+      } else {
+        closedExceptBlocks.complete(null);
+      }
     }
     return closed.isDone() ? Clock.NEVER : deadline;
   }
@@ -252,6 +269,7 @@ final class Sessions {
       senders.stop();
       loop.stop();
       closed.complete(null);
+      closedExceptBlocks.complete(null);
     }
   }
 }

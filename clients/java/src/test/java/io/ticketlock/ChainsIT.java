@@ -61,7 +61,7 @@ class ChainsIT extends WithServers {
 
     // Only start closing here. close() would block on the held responses until the client times
     // out.
-    client.sessions.loop.post(client.sessions::close);
+    client.sessions.loop.post(() -> client.sessions.close(Thread.currentThread()));
     client.sessions.closing.await();
     link.resume();
     client.close();
