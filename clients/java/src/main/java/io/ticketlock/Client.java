@@ -446,8 +446,7 @@ public final class Client implements AutoCloseable {
 
   /**
    * Releases all locks, cancels all requests and closes the connections. Waits at most 5 s in
-   * total, plus 1 s if a log handler is blocked. At the process's thread limit, the calling thread
-   * writes the pending log records itself, and waits for as long as the handler takes.
+   * total, plus 1 s if a log handler is blocked.
    *
    * <ul>
    *   <li>A lock from {@link #run}, {@link #runMany} or {@link #lead} is released when its callback

@@ -9,8 +9,9 @@ import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * The log for a client's own threads, which must not wait for a blocked log handler. A separate
- * thread writes the records in order, and runs only while there are any. The application's threads
- * use {@link Settings#LOG} directly. Thread-safe.
+ * thread writes the records in order, and runs only while there are any. If it cannot start, the
+ * {@link SpareLogThread} takes over. The application's threads use {@link Settings#LOG} directly.
+ * Thread-safe.
  *
  * <p>The caller waits briefly for its record, so that a healthy log has the record before the
  * application sees the event.
@@ -66,32 +67,22 @@ final class Log {
     } catch (RejectedExecutionException full) {
       dropped.incrementAndGet();
     } catch (OutOfMemoryError noThread) {
-      // The record stays queued until a later one, or flush(), can start the thread.
+      // The executor has queued the record before it tried to start the thread.
       newest = written;
+      SpareLogThread.execute(this::writeOldest);
     }
     waitedNanos.addAndGet(Clock.now() - started);
   }
 
-  /**
-   * Waits a limited time for the queued records, because the JVM may be about to exit. At the
-   * thread limit, the caller writes them itself, so never call this on the loop.
-   */
+  /** Waits a limited time for the queued records, because the JVM may be about to exit. */
   void flush() {
-    if (newest.getCount() > 0) {
-      // An empty record starts the thread if that has failed before.
-      submit(() -> {});
-    }
-    if (writer.getPoolSize() > 0) {
-      Waits.awaitUninterruptibly(newest, Clock.now() + FLUSH_NANOS);
-    }
+    Waits.awaitUninterruptibly(newest, Clock.now() + FLUSH_NANOS);
+  }
 
-    // Order: check after the wait, because the thread may have been about to exit.
-    while (writer.getPoolSize() == 0) {
-      Runnable stranded = writer.getQueue().poll();
-      if (stranded == null) {
-        return;
-      }
-      stranded.run();
+  private void writeOldest() {
+    Runnable record = writer.getQueue().poll();
+    if (record != null) {
+      record.run();
     }
   }
 

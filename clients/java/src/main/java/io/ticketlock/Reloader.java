@@ -16,7 +16,11 @@ final class Reloader<T> {
   /** Has either contents or an error. */
   private record Result<T>(T contents, RuntimeException error) {}
 
+  /** The option that names the file. */
+  private final String setting;
+
   private final Supplier<T> reader;
+  private final Log log;
 
   /** Null before the first read. */
   private volatile Result<T> latest;
@@ -27,7 +31,9 @@ final class Reloader<T> {
   /** The last reload could not start its thread. */
   private boolean lacksThread;
 
-  Reloader(Supplier<T> reader) {
+  Reloader(String setting, Supplier<T> reader, Log log) {
+    this.setting = setting;
+    this.log = log;
     this.reader = reader;
   }
 
@@ -50,11 +56,18 @@ final class Reloader<T> {
             done.countDown();
           }
         };
-    lacksThread = !Threads.tryStart(task, "ticketlock-file");
-    if (!lacksThread) {
+    boolean hasStarted = Threads.tryStart(task, "ticketlock-file");
+    if (hasStarted) {
       lastRead = done;
       Waits.awaitUninterruptibly(done, Clock.now() + WAIT_NANOS);
+    } else if (!lacksThread) {
+      log.warn(
+          "failed to reread "
+              + setting
+              + "; keeping the current contents: "
+              + Threads.LIMIT_REACHED);
     }
+    lacksThread = !hasStarted;
   }
 
   /** Returns the contents from the last read that finished, or throws that read's error. */

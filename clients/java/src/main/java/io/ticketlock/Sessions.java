@@ -224,7 +224,7 @@ final class Sessions {
   }
 
   private boolean startSignalThreads() {
-    return callbacks.start() && senders.start();
+    return callbacks.start() && senders.start() && SpareLogThread.retain(log);
   }
 
   private void releaseAll() {
@@ -267,6 +267,7 @@ final class Sessions {
           connection -> connection.close(new UnavailableException("UNAVAILABLE", CLOSED_TEXT)));
       callbacks.stop();
       senders.stop();
+      SpareLogThread.release(log);
       loop.stop();
       closed.complete(null);
       closedExceptBlocks.complete(null);

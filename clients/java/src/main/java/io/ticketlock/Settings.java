@@ -31,7 +31,7 @@ final class Settings {
     owner = options.owner;
     timeout = Clock.nanos(options.timeout);
     followsPartitions = options.followsPartitions;
-    tls = new Tls(options);
+    tls = new Tls(options, log);
     token = new Token(options, this.endpoints, log);
     headers = new Headers(options.headers, token.exists());
     // Load the TLS files now, so that the constructor fails if they are unusable.

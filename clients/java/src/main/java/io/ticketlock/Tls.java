@@ -68,15 +68,17 @@ final class Tls {
   /** The last warning logged, so that it is not logged again on every connection attempt. */
   private String warning = "";
 
-  Tls(ClientOptions options) {
+  Tls(ClientOptions options, Log log) {
     own = options.sslContext == null ? null : ownCredentials(options);
     ca = options.ca;
     caSetting = ca.isEmpty() ? "system CA certificates (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
-    caFile = new Reloader<>(this::readCa);
+    caFile = new Reloader<>(caSetting, this::readCa, log);
     String cert = options.cert;
     String key = options.certKey;
     identityFiles =
-        cert.isEmpty() && key.isEmpty() ? null : new Reloader<>(() -> readIdentity(cert, key));
+        cert.isEmpty() && key.isEmpty()
+            ? null
+            : new Reloader<>(CERT_SETTING, () -> readIdentity(cert, key), log);
     isCertInherited = options.isCertInherited;
   }
 

@@ -39,7 +39,7 @@ final class Token {
     try {
       if (value.isEmpty() && !options.tokenFile.isEmpty()) {
         String path = options.tokenFile;
-        file = new Reloader<>(() -> read(path));
+        file = new Reloader<>(FILE_SETTING, () -> read(path), log);
         file.reload();
         value = file.contents();
       }

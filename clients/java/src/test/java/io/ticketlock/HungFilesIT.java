@@ -103,10 +103,12 @@ class HungFilesIT extends WithServers {
     AtomicInteger reads = new AtomicInteger();
     Reloader<String> file =
         new Reloader<>(
+            "tokenFile",
             () -> {
               reads.incrementAndGet();
               return assertDoesNotThrow(contents::take);
-            });
+            },
+            new Log());
     for (int count = 0; count < 10; count++) {
       file.reload();
       assertEquals("first", file.contents());

@@ -48,15 +48,20 @@ class ThreadsIT extends WithServers {
   }
 
   @Test
-  void closeWritesTheQueuedWarningsAtTheThreadLimit() throws Exception {
+  void warningsAreWrittenAtTheThreadLimit() throws Exception {
     Server server = serve("");
-    start(ThreadLimitLogProgram.class, server.address());
+    Path token = Files.writeString(folder.resolve("token"), "secret");
+    start(ThreadLimitLogProgram.class, server.address(), token.toString());
     expect(Set.of("holding"));
     limitThreads();
+    proceed();
+    expect(
+        Set.of(
+            "failed to reread tokenFile (TICKETLOCK_TOKEN_FILE); keeping the current contents: "
+                + Threads.LIMIT_REACHED));
+
     server.kill();
     proceed();
-    expect(Set.of("main logged: first"));
-    expect(Set.of("main logged: second"));
     expect(Set.of("warned about the release"));
     expect(Set.of("closed"));
   }
