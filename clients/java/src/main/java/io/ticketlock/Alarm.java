@@ -7,9 +7,10 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
- * Delivers the signals whose time is known in advance. It runs on the spare thread of {@link
- * Senders}, so nothing on the {@link Loop} can delay them. One timer serves all locks, so that a
- * short critical section does not have to wake that thread. Thread-safe.
+ * Delivers the signals whose time is known in advance: the expiry of a lease, and the notice of a
+ * limit. It runs on the spare thread of {@link Senders}, so nothing on the {@link Loop} can delay
+ * them. One timer serves all locks, so that a short critical section does not have to wake that
+ * thread. Thread-safe.
  */
 final class Alarm {
   /** A held lock with a callback or listener to signal. */

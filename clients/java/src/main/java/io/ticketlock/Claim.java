@@ -20,6 +20,7 @@ final class Claim implements Alarm.Watched {
     /** Any thread may call this. */
     boolean isStopRequested();
 
+    /** Any thread may call this, and more than once. */
     void onLost(String key, LockLostException error);
 
     /**
@@ -101,6 +102,12 @@ final class Claim implements Alarm.Watched {
   /** The outcome passed to the first unlock, or null. Later outcomes are not sent. */
   private Outcome firstOutcome;
 
+  /** The times whose lease check the {@link Alarm} has found overdue, or null. */
+  private Margin.Times overdueTimes;
+
+  /** When the alarm signals the loss, unless the loop has replaced the {@link #overdueTimes}. */
+  private long expireAt;
+
   private volatile Hold hold;
   private boolean hasEnded;
 
@@ -159,31 +166,25 @@ final class Claim implements Alarm.Watched {
    * Called on application threads after the grant.
    */
   LockLostException findLoss() {
-    if (!isStopped && hold.ticket.deadline <= Clock.now()) {
-      // The loop has not noticed the expiry yet. The lock is given up even if a renewal is
-      // confirmed before this task runs.
-      sessions.ask(
-          result -> {
-            hold.connection.expire(hold.ticket);
-            result.complete(null);
-          });
+    if (hold.ticket.deadline <= Clock.now()) {
+      expire();
     }
     return reason;
   }
 
   /** Implements {@link Lock#isStopRequested}. Called on application threads after the grant. */
   boolean isStopRequested() {
-    boolean isLost = findLoss() != null;
-    if (isLost) {
+    LockLostException lapse = findLoss();
+    if (lapse != null) {
       noteEndSeen(hold.ticket.deadline);
     }
     if (listener == null) {
-      return isLost || closeNotice != null;
+      return lapse != null || closeNotice != null;
     }
 
-    if (isLost && !listener.isStopRequested()) {
-      // Wait for the loop to notify the listener, which must see the loss before the callback does.
-      sessions.ask(result -> result.complete(null));
+    if (lapse != null) {
+      // The thread that found the loss may not have told the listener yet.
+      listener.onLost(key(), lapse);
     }
     return listener.isStopRequested();
   }
@@ -199,22 +200,60 @@ final class Claim implements Alarm.Watched {
   @Override
   public long check(long now) {
     Margin.Times times = hold.times;
-    if (limitNotice == null && now >= times.stopAt()) {
+    if (awaitsLimit() && now >= times.stopAt()) {
       String text = "lock " + key() + " is about to be lost: " + times.limit().problem();
       limitNotice = new LockLostException(times.limit().reason(), text);
       listener.onLimitNear(limitNotice);
     }
-    return nextCheck(times);
+
+    // The loop replaces the times whenever it acts. Its patience counts from when this thread finds
+    // it overdue, so that it gets to renew the lease after a stall of the whole process.
+    if (now >= times.checkAt() && times != overdueTimes) {
+      overdueTimes = times;
+      expireAt = Math.min(hold.ticket.deadline, now + times.patience());
+    }
+    if (times != overdueTimes) {
+      return nextCheck(times, times.checkAt());
+    }
+    if (now < expireAt) {
+      return nextCheck(times, expireAt);
+    }
+    sessions.alarm.remove(this);
+    expire();
+    return Clock.NEVER;
   }
 
   void onTimesChanged() {
-    if (listener != null) {
-      sessions.alarm.plan(nextCheck(hold.times));
+    if (needsAlarm()) {
+      sessions.alarm.plan(nextCheck(hold.times, hold.times.checkAt()));
     }
   }
 
-  private long nextCheck(Margin.Times times) {
-    return limitNotice == null ? times.stopAt() : Clock.NEVER;
+  private boolean needsAlarm() {
+    return listener != null || options.onLost != null;
+  }
+
+  private boolean awaitsLimit() {
+    return listener != null && limitNotice == null;
+  }
+
+  private long nextCheck(Margin.Times times, long leaseCheck) {
+    return awaitsLimit() ? Math.min(times.stopAt(), leaseCheck) : leaseCheck;
+  }
+
+  /**
+   * Signals the expiry of the lease without waiting for the loop. The lock is given up even if a
+   * renewal is confirmed before the loop gets to it. Thread-safe.
+   */
+  private void expire() {
+    if (isStopped || reason != null) {
+      return;
+    }
+    LockLostException expiry = hold.connection.session.expiry(hold.ticket, Clock.now());
+    // Order: post first, so that the loop gives the lock up before it handles the resulting unlock.
+    sessions.loop.post(() -> hold.connection.expire(hold.ticket));
+    reason = expiry;
+    signalLoss(expiry);
   }
 
   void acquire() {
@@ -384,7 +423,7 @@ final class Claim implements Alarm.Watched {
   }
 
   void onGranted(Ticket ticket) {
-    if (listener != null) {
+    if (needsAlarm()) {
       // Check at once, so that no callback starts in the margin of a limit.
       long next = check(Clock.now());
       sessions.alarm.add(this);
@@ -411,7 +450,7 @@ final class Claim implements Alarm.Watched {
   /** Reports the lock as lost to a block, which keeps it until it exits. */
   void announceClose(LockLostException notice) {
     closeNotice = notice;
-    callOnLost(notice);
+    signalLoss(notice);
   }
 
   void onUnlockResult(RuntimeException error) {
@@ -436,11 +475,8 @@ final class Claim implements Alarm.Watched {
     isStopped = true;
     hasEnded = true;
     loss = cause == error ? cause : null;
-    if (cause != null && listener != null) {
-      listener.onLost(key(), cause);
-    }
     if (cause != null) {
-      callOnLost(cause);
+      signalLoss(cause);
     }
     if (error != null) {
       answer.completeExceptionally(error);
@@ -448,7 +484,11 @@ final class Claim implements Alarm.Watched {
     onUnlockResult(error);
   }
 
-  private void callOnLost(LockLostException cause) {
+  /** Thread-safe. The application gets only the first signal. */
+  private void signalLoss(LockLostException cause) {
+    if (listener != null) {
+      listener.onLost(key(), cause);
+    }
     if (options.onLost != null && !hasCalledOnLost.getAndSet(true)) {
       sessions.callbacks.run(() -> options.onLost.accept(cause));
     }

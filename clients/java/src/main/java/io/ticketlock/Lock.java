@@ -278,7 +278,7 @@ public final class Lock implements AutoCloseable {
 
   private long validNanos() {
     long deadline = ticket.deadline;
-    boolean isOver = claim.isStopped || claim.closeNotice != null;
+    boolean isOver = claim.isStopped || claim.reason != null || claim.closeNotice != null;
     long nanos = isOver ? 0 : Math.max(0, deadline - Clock.now());
     if (nanos == 0) {
       claim.noteEndSeen(deadline);

@@ -20,9 +20,9 @@ import java.util.function.LongSupplier;
  * <p>The same thread does gRPC's I/O. If class loading, a TLS handshake or a busy machine delays
  * the I/O, it also delays the sessions' ticks, so that time does not count against the server.
  *
- * <p>Invariant: nothing on this thread may hold up a loss signal. It logs through {@link Log},
- * rereads files through {@link Reloader}, and signals through threads that are already running
- * ({@link Callbacks}, {@link Senders}).
+ * <p>This thread renews the leases, so the client's own code never blocks it: it logs through
+ * {@link Log}, and rereads files through {@link Reloader}. gRPC and Netty can still block it, for
+ * example by logging, so the {@link Alarm} signals an expired lease without it.
  */
 final class Loop {
   /** The maximum number of tasks per turn, so that I/O is not starved. */

@@ -11,7 +11,8 @@ import java.util.concurrent.TimeUnit;
  * stays held and is still renewed.
  *
  * <p>Invariant: no lock is given up before its deadline unless a <i>last-chance renewal</i> has
- * timed out. Its timeout is half the margin, at most 1 s.
+ * timed out, or the loop has failed to start one for as long. Its timeout is half the margin, at
+ * most 1 s.
  */
 final class Margin {
   /**
@@ -21,10 +22,14 @@ final class Margin {
   record Limit(long start, long nanos, String reason, String problem) {}
 
   /**
-   * What the {@link Alarm} needs to know about a held lock. {@code limit} is null if there is none,
-   * and {@code stopAt} is when to cancel the callbacks because of it.
+   * What the {@link Alarm} needs to know about a held lock.
+   *
+   * @param checkAt see {@link Margin#checkAt}
+   * @param patience how long the loop may take to act on {@code checkAt}
+   * @param stopAt when to cancel the callbacks because of the limit
+   * @param limit null if there is none
    */
-  record Times(long stopAt, Limit limit) {}
+  record Times(long checkAt, long patience, long stopAt, Limit limit) {}
 
   private static final long LEASE_MIN_NANOS = TimeUnit.SECONDS.toNanos(3);
   private static final long MARGIN_MAX_NANOS = TimeUnit.SECONDS.toNanos(5);
@@ -80,7 +85,7 @@ final class Margin {
   }
 
   Times times() {
-    return new Times(stopAt(), limit);
+    return new Times(checkAt(), lastChanceTimeout(), stopAt(), limit);
   }
 
   /**
@@ -105,7 +110,7 @@ final class Margin {
    * margin, this is the deadline. A confirmed renewal postpones it.
    */
   long checkAt() {
-    long timeout = Math.min(nanos() / 2, LAST_CHANCE_TIMEOUT_MAX_NANOS);
+    long timeout = lastChanceTimeout();
     if (lastChanceSince == Clock.NEVER) {
       return start() - timeout;
     }
@@ -135,6 +140,10 @@ final class Margin {
     if (hasMovedDeadline) {
       lastChanceSince = Clock.NEVER;
     }
+  }
+
+  private long lastChanceTimeout() {
+    return Math.min(nanos() / 2, LAST_CHANCE_TIMEOUT_MAX_NANOS);
   }
 
   private long stopAt() {

@@ -76,7 +76,7 @@ final class Requests {
   int ticketsMax = Integer.MAX_VALUE;
 
   /** Why renewals are failing. Included in the error message if a lock is lost. */
-  String problem = NO_RESPONSE;
+  volatile String problem = NO_RESPONSE;
 
   private final Outbox outbox;
   private final Leases leases;
@@ -400,7 +400,7 @@ final class Requests {
    * Reports the loss now, and schedules an unlock for the end of the lease.
    */
   void giveUp(Ticket ticket) {
-    LockLostException error = ticket.loss(ticket.expiryReason, expiryCause(ticket));
+    LockLostException error = ticket.expiry(problem, ticket.stall);
     UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
     if (Messages.nanos(ticket.terms.getLockDelay()) > 0) {
       // Servers up to version 0.2 ignore `abandoned` and would skip the lock delay. This outcome
@@ -411,18 +411,6 @@ final class Requests {
     leases.exclude(ticket);
     outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);
     notifications.add(() -> ticket.observer.onLost(error));
-  }
-
-  private String expiryCause(Ticket ticket) {
-    if (ticket.expiryReason.equals("MAX_HOLD")) {
-      return "was lost: its maximum hold time was reached";
-    }
-    if (!ticket.autoRenew) {
-      return "was lost: the lease expired, and automatic renewal is off";
-    }
-    return ticket.hasStalled()
-        ? "was lost: the lease could not be renewed in time"
-        : "was lost: the lease could not be renewed in time: " + problem;
   }
 
   void answer(Call call, Message response, TicketlockException error) {

@@ -102,7 +102,7 @@ final class Session {
   private long lastTick;
 
   /** When the next tick is due. Used to detect stalls. */
-  private long tickDueAt = Clock.NEVER;
+  private volatile long tickDueAt = Clock.NEVER;
 
   /** The {@link #runTime} of the last probe in {@link #probeServer}. */
   private long probedAt;
@@ -143,6 +143,13 @@ final class Session {
     if (ticket.phase == Phase.HELD) {
       requests.giveUp(ticket);
     }
+  }
+
+  /** Returns the exception that {@link #expire} would report now. Thread-safe. */
+  LockLostException expiry(Ticket ticket, long now) {
+    // Order: measureStall writes the ticket before tickDueAt, so one of the two shows the stall.
+    long lateness = now - tickDueAt;
+    return ticket.expiry(requests.problem, Math.max(lateness, ticket.stall));
   }
 
   /**
@@ -430,11 +437,11 @@ final class Session {
   private void measureStall(long now) {
     long lateness = now - tickDueAt;
     if (lateness >= STALL_NANOS) {
-      tickDueAt = now;
       for (Ticket ticket : requests.tickets) {
         ticket.stall = Math.max(ticket.stall, lateness);
         ticket.stallEnd = now;
       }
+      tickDueAt = now;
     }
   }
 

@@ -158,8 +158,8 @@ final class Stop implements Claim.Listener {
   }
 
   /**
-   * A pending warning would keep a closed client's spare thread alive. The loop and the callback's
-   * thread each call this after their own write, so at least one of them sees both.
+   * A pending warning would keep a closed client's spare thread alive. The signalling thread and
+   * the callback's thread each call this after their own write, so at least one of them sees both.
    */
   private void cancelWarningUnlessWorking() {
     if (warningTimer != null && !interrupter.isWorking()) {

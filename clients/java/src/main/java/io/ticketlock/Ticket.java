@@ -183,7 +183,7 @@ final class Ticket {
   long leaseEnd;
 
   /** The lease duration that a renewal provides. */
-  long lease;
+  volatile long lease;
 
   final Margin margin = new Margin(this);
 
@@ -202,7 +202,7 @@ final class Ticket {
   /** True while an automatic renew call is outstanding. */
   boolean isRenewing;
 
-  String expiryReason = "EXPIRED";
+  volatile String expiryReason = "EXPIRED";
 
   /**
    * Why the callback was stopped, which the unlock tells the server: MAX_HOLD, REVOKED or empty.
@@ -216,7 +216,7 @@ final class Ticket {
   volatile LockLostException lossDuringUnlock;
 
   /** The longest stall of this process since it sent the last successful renewal. */
-  long stall;
+  volatile long stall;
 
   long stallEnd;
 
@@ -297,17 +297,38 @@ final class Ticket {
         .setFencingToken(phase == Phase.HELD ? token : 0);
   }
 
-  /** True if the process stalled for long enough to miss a renewal. */
-  boolean hasStalled() {
-    return stall > lease / 3;
+  /**
+   * Returns the exception for a lease that the client could not renew. {@code problem} is why
+   * renewals were failing. Thread-safe.
+   */
+  LockLostException expiry(String problem, long stallNanos) {
+    String reason = expiryReason;
+    String cause = "the lease could not be renewed in time";
+    if (reason.equals("MAX_HOLD")) {
+      cause = "its maximum hold time was reached";
+    } else if (!autoRenew) {
+      cause = "the lease expired, and automatic renewal is off";
+    } else if (!missesRenewal(stallNanos)) {
+      cause += ": " + problem;
+    }
+    return loss(reason, "was lost: " + cause, stallNanos);
+  }
+
+  private boolean missesRenewal(long stallNanos) {
+    return stallNanos > lease / 3;
   }
 
   LockLostException loss(String reason, String problem) {
+    return loss(reason, problem, stall);
+  }
+
+  private LockLostException loss(String reason, String problem, long stallNanos) {
     String text = "lock " + key + " " + problem;
-    if (hasStalled() && (reason.equals("EXPIRED") || reason.equals("DISCONNECTED"))) {
+    if (missesRenewal(stallNanos) && (reason.equals("EXPIRED") || reason.equals("DISCONNECTED"))) {
       // "At least", because the stall may have begun before the delayed tick was due.
       text +=
-          String.format(Locale.ROOT, " (this process stalled for at least %.1f s)", stall / 1e9);
+          String.format(
+              Locale.ROOT, " (this process stalled for at least %.1f s)", stallNanos / 1e9);
     }
     return new LockLostException(reason, text);
   }

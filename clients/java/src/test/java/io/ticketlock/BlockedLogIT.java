@@ -2,14 +2,18 @@ package io.ticketlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.logging.Logger;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
@@ -31,6 +35,32 @@ class BlockedLogIT extends WithServers {
     Client other = connect(address);
     other.unlockToken("blocked/self", other.get("blocked/self").getHolders(0).getFencingToken());
     assertEquals("UNLOCKED", lost.get(30, TimeUnit.SECONDS).reason());
+  }
+
+  @Test
+  void aLossIsSignalledWhileAWarningOfGrpcIsBlocked() throws Exception {
+    String address = serve("").address();
+    FrameRelay proxy = closedLater(new FrameRelay(address));
+    Client client = connect(proxy.address());
+    Client rival = connect(address);
+    LockOptions options = new LockOptions().ttl(Duration.ofSeconds(12));
+    CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    Lock lock = client.lock("listener", options.copy().onLost(lost::complete));
+    Future<Void> blocked = blockLogAt(Logger.getLogger("io.grpc"), "blocked/goaway");
+
+    Client.Work<Void, Exception> work =
+        inner -> {
+          proxy.holdResponses().sendCalmDown("blocked/goaway");
+          blocked.get();
+          assertThrows(
+              InterruptedException.class, () -> new CountDownLatch(1).await(30, TimeUnit.SECONDS));
+          assertTrue(inner.isStopRequested());
+          assertNull(rival.tryLock("callback"), "the callback got no margin");
+          return null;
+        };
+    assertFails("EXPIRED", () -> client.run("callback", options, work));
+    assertEquals("EXPIRED", lost.get(30, TimeUnit.SECONDS).reason());
+    assertTrue(lock.isStopRequested());
   }
 
   @Test
@@ -85,10 +115,15 @@ class BlockedLogIT extends WithServers {
 
   /** Blocks the record with the text until the test ends. The result completes at that record. */
   private Future<Void> blockLogAt(String text) {
+    return blockLogAt(Logger.getLogger("io.ticketlock"), text);
+  }
+
+  private Future<Void> blockLogAt(Logger logger, String text) {
     CompletableFuture<Void> blocked = new CompletableFuture<>();
     CompletableFuture<Void> resumed = new CompletableFuture<>();
     closedLater(() -> resumed.complete(null));
     onLog(
+        logger,
         text,
         message -> {
           blocked.complete(null);

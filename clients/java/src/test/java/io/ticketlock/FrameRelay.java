@@ -11,6 +11,7 @@ import java.net.ServerSocket;
 import java.net.Socket;
 import java.net.URI;
 import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -28,6 +29,7 @@ final class FrameRelay implements AutoCloseable {
   private static final int DATA = 0;
   private static final short MAX_CONCURRENT_STREAMS = 3;
   private static final int INTERNAL_ERROR = 2;
+  private static final int ENHANCE_YOUR_CALM = 11;
 
   /** The length of the text that a client sends before its first frame. */
   private static final int PREFACE_BYTES = 24;
@@ -144,6 +146,19 @@ final class FrameRelay implements AutoCloseable {
       try {
         byte[] code = ByteBuffer.allocate(4).putInt(INTERNAL_ERROR).array();
         client.getOutputStream().write(frame(RST_STREAM, 0, sessionStream, code));
+      } finally {
+        mutex.unlock();
+      }
+    }
+
+    /** Sends the GOAWAY of a proxy that sheds load, which gRPC logs. */
+    void sendCalmDown(String debugData) throws IOException {
+      byte[] data = debugData.getBytes(StandardCharsets.US_ASCII);
+      ByteBuffer payload = ByteBuffer.allocate(8 + data.length);
+      payload.putInt(Integer.MAX_VALUE).putInt(ENHANCE_YOUR_CALM).put(data);
+      mutex.lock();
+      try {
+        client.getOutputStream().write(frame(GOAWAY, 0, 0, payload.array()));
       } finally {
         mutex.unlock();
       }

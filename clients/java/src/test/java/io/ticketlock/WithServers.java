@@ -22,6 +22,7 @@ import java.util.function.Consumer;
 import java.util.logging.Handler;
 import java.util.logging.LogRecord;
 import java.util.logging.Logger;
+import java.util.logging.SimpleFormatter;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.AfterEach;
@@ -135,11 +136,15 @@ abstract class WithServers {
 
   /** Until the test ends, passes each log message that contains the text to the action. */
   final void onLog(String text, Consumer<String> action) {
+    onLog(LOG, text, action);
+  }
+
+  final void onLog(Logger logger, String text, Consumer<String> action) {
     Handler handler =
         new Handler() {
           @Override
           public void publish(LogRecord entry) {
-            if (entry.getMessage().contains(text)) {
+            if (new SimpleFormatter().formatMessage(entry).contains(text)) {
               action.accept(entry.getMessage());
             }
           }
@@ -149,10 +154,10 @@ abstract class WithServers {
 
           @Override
           public void close() {
-            LOG.removeHandler(this);
+            logger.removeHandler(this);
           }
         };
-    LOG.addHandler(handler);
+    logger.addHandler(handler);
     closedLater(handler::close);
   }
 
