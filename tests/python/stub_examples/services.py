@@ -197,13 +197,16 @@ def replaced_connections(scene: Scene) -> None:
 
 
 def impatient_callers(scene: Scene) -> None:
-    """Calls that give up at any moment, even with their request or grant in transit, leave no lock behind."""
+    """Calls that give up at any moment, even with their request or grant in transit, leave no lock behind.
+
+    With Go and Node.js, a few `Unlock` calls in a thousand overtake their request.
+    """
     service = Service(scene)
-    for number in range(300):
+    for number in range(3000):
         prefix = "cancelled" if number % 2 else "timed"
-        service.call(f"{prefix}/{number}", timeout=round(number / 50_000, 5))
-        if number % 10 == 9:
-            for _ in range(10):
+        service.call(f"{prefix}/{number}", timeout=round(number % 41 / 10_000, 4))
+        if number % 100 == 99:
+            for _ in range(100):
                 result = service.next_result()
                 assert result.outcome in ("ok", "not-acquired"), result
     service.hold(KEY)
