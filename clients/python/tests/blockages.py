@@ -13,12 +13,17 @@ import logging
 import multiprocessing
 import os
 import threading
+import time
 from collections.abc import Callable
 from unittest import mock
 
 from support.pauses import BOUND_SECONDS, pause, wait_for
 
-import ticketlock
+# Exit handlers run in reverse order, so these run after the client's.
+last_exit_handlers: list[Callable[[], None]] = []
+atexit.register(lambda: [handler() for handler in last_exit_handlers])
+
+import ticketlock  # noqa: E402
 
 client = ticketlock.Client()
 other = ticketlock.Client()
@@ -127,6 +132,25 @@ def blocked_log() -> None:
     for key in "ab":
         lose(client.lock(key))
     say("told")
+
+
+def long_backlog() -> None:
+    """Writing all records would take 120 s, and each client has a queue of its own."""
+
+    class SlowHandler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            pause(0.6)
+
+    def check_exit() -> None:
+        logging.shutdown()
+        say(f"prompt: {time.monotonic() - ended < BOUND_SECONDS / 2}")
+
+    logging.getLogger("ticketlock").addHandler(SlowHandler())
+    for owner in [ticketlock.Client() for _ in range(20)]:
+        for key in "abcdefghij":
+            lose(owner.lock(key))
+    ended = time.monotonic()
+    last_exit_handlers.append(check_exit)
 
 
 def blocked_log_with_greenlets() -> None:

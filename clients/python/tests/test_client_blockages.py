@@ -433,6 +433,9 @@ class ProcessTest(TestCase):
     def test_the_exit_does_not_wait_for_a_blocked_log(self) -> None:
         self.check("blocked_log", "told")
 
+    def test_the_exit_has_one_deadline_for_all_records(self) -> None:
+        self.check("long_backlog", "prompt: True")
+
     def test_gevent(self) -> None:
         self.check("busy_greenlets", "1 True")
         self.check("blocked_log_with_greenlets", "told")

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from processes import BOUND_SECONDS, Server
+from proxy import Proxy
 from support.cases import AsyncTestCase, TestCase
 from support.paths import ROOT
 from support.pauses import pause, wait_for
@@ -20,6 +21,25 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
 from ticketlock._stalls import Stalls  # noqa: E402
+
+
+class LogTest(AsyncTestCase):
+    async def test_a_loss_in_an_outage_is_logged_once(self) -> None:
+        server = self.enterContext(Server())
+        other = await self.enterAsyncContext(ticketlock.aio.Client(server.grpc))
+        proxy = Proxy(server.grpc)
+        self.addAsyncCleanup(proxy.close)
+        client = ticketlock.aio.Client(proxy.address)
+        lock = await client.lock("k", ttl=3)
+
+        with self.assertLogs("ticketlock") as logs:
+            await proxy.close()
+            loss = await lock.lost()
+            await other.lock("k")
+            proxy.accept()
+            # This waits for the unlock of the lost lock, whose response reports the loss.
+            await client.close()
+        self.assertEqual([it.getMessage() for it in logs.records], [str(loss)])
 
 
 class ReentryTest(AsyncTestCase):

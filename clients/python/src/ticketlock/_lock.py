@@ -679,7 +679,9 @@ class Hold:
             claim.on_unlock_result(Unavailable("UNAVAILABLE", text))
 
     def on_unlocked(self, error: Error | None) -> None:
-        if isinstance(error, LockLost):
+        # Without claims, this answers the unlock of a lock that is already reported as
+        # lost.
+        if isinstance(error, LockLost) and self.claims:
             self.on_lost(error)
         else:
             self._end(error=error)

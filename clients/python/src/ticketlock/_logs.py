@@ -25,7 +25,7 @@ _log = logging.getLogger("ticketlock")
 # at all ensures that a healthy log shows a loss before the application learns of it.
 _WAIT_SECONDS = 0.05
 _WINDOW_SECONDS = 1.0
-# How long `close` waits for the queued records, and an exiting process for each of them.
+# How long `close` and an exiting process wait for the queued records.
 _FLUSH_SECONDS = 1.0
 # Bound: the queued records of one client. It can lose thousands of locks at once.
 _RECORDS_MAX = 10_000
@@ -81,10 +81,8 @@ class LogThread:
         self._worker.close()
 
     def flush(self) -> None:
-        """Waits for the queued records. Closes the thread. Never call it on the loop."""
-        self.close()
-        self._worker.run_stranded_tasks()
-        self._worker.wait(_FLUSH_SECONDS)
+        """Waits for the queued records. Call it only in `close`, and not on the loop."""
+        self._worker.finish(_FLUSH_SECONDS)
 
     def _write(self, record: logging.LogRecord) -> None:
         _destination.set(None)

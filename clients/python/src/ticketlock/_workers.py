@@ -9,6 +9,7 @@ import atexit
 import contextlib
 import contextvars
 import functools
+import math
 import sys
 import threading
 from collections import deque
@@ -16,6 +17,7 @@ from collections.abc import Callable
 
 from ticketlock import _process
 from ticketlock._loops import Loop, Task
+from ticketlock._process import clock
 
 # The interval between attempts to start a worker while the process is at its thread
 # limit.
@@ -24,6 +26,8 @@ _RETRY_SECONDS = 0.1
 _busy: set[Worker] = set()
 # The spare threads of the open clients.
 _spares: set[Spare] = set()
+# How long this process has waited at its exit for the workers with `exit_seconds`.
+_exit_waited_seconds = 0.0
 
 
 def has_greenlets() -> bool:
@@ -64,7 +68,8 @@ class Worker:
     """Runs tasks in order on a daemon thread, which stays until `close`.
 
     If the thread cannot start, `loop` keeps retrying. An exiting process waits for the
-    remaining tasks, unless one of them takes longer than `exit_seconds`.
+    remaining tasks. With `exit_seconds`, it does so only until it has waited that long
+    for all such workers together.
 
     All methods are callable from any thread of the process that created the worker.
     """
@@ -109,10 +114,11 @@ class Worker:
 
     def wait(self, seconds: float) -> None:
         """Waits for the tasks added so far, unless there is no thread to run them."""
+        timeout = None if seconds == math.inf else seconds
         with self._changed:
             count = self._finished_count + len(self._tasks)
             self._changed.wait_for(
-                lambda: self._finished_count >= count or not self.is_running, seconds
+                lambda: self._finished_count >= count or not self.is_running, timeout
             )
 
     def close(self) -> None:
@@ -121,32 +127,33 @@ class Worker:
             self._is_closed = True
             self._changed.notify_all()
 
-    def run_stranded_tasks(self) -> None:
-        """Runs the remaining tasks in the calling thread if no other thread can start.
-
-        Call this only after `close`.
+    def finish(self, seconds: float) -> None:
+        """Waits for the tasks added so far. If no thread can start, closes the worker
+        and runs them in the calling thread.
         """
+        deadline = clock() + seconds
         self.start()
-        if self._mark_running():
-            self._run()
+        if seconds > 0 and self._mark_running():
+            self.close()
+            self._run(deadline)
+        self.wait(deadline - clock())
 
-    def finish_at_exit(self) -> None:
+    def finish_at_exit(self, is_last_call: bool) -> None:
+        global _exit_waited_seconds
         if self._process != _process.current():
             return
-        if not self.is_running:
-            self.close()
-            self.run_stranded_tasks()
-        with self._changed:
-            count = self._finished_count + len(self._tasks)
-            while self._finished_count < count:
-                if not self._wait_for_progress():
-                    return
+        if self._exit_seconds is None:
+            return self.finish(math.inf)
 
-    def _wait_for_progress(self) -> bool:
-        count = self._finished_count
-        return self._changed.wait_for(
-            lambda: self._finished_count > count, self._exit_seconds
-        )
+        started = clock()
+        self.finish(self._exit_seconds - _exit_waited_seconds)
+        _exit_waited_seconds += clock() - started
+        if is_last_call:
+            # `logging.shutdown` comes next, and needs the lock of a handler that the
+            # remaining tasks would keep busy.
+            with self._changed:
+                while len(self._tasks) > 1:
+                    self._tasks.pop()
 
     def _mark_running(self) -> bool:
         """Marks the worker as running if it needs a thread. If this returns true, the
@@ -171,12 +178,15 @@ class Worker:
         self._is_retrying = False
         self.start()
 
-    def _run(self) -> None:
+    def _run(self, deadline: float = math.inf) -> None:
         try:
             # Unlike a thread, a greenlet keeps running in a forked child, which must
             # not repeat the parent's tasks.
             while self._process == _process.current() and self._wait_for_task():
                 self._run_task()
+                if clock() >= deadline:
+                    self.is_running = False
+                    return
         except BaseException:
             # Under gevent, this can be a signal handler's `SystemExit`, which has to
             # propagate. Another thread runs the remaining tasks.
@@ -253,12 +263,12 @@ def _run_in_greenlet(function: Task) -> None:
             child.parent = hub
 
 
-def _finish_at_exit() -> None:
+def _finish_at_exit(*, is_last_call: bool = False) -> None:
     for worker in _busy.copy():
-        worker.finish_at_exit()
+        worker.finish_at_exit(is_last_call)
 
 
-atexit.register(_finish_at_exit)
+atexit.register(_finish_at_exit, is_last_call=True)
 # A `multiprocessing` child skips `atexit`, but runs the hooks of `threading`. Those are
 # not enough either, because they run before the application's threads have finished.
 with contextlib.suppress(AttributeError, RuntimeError):
