@@ -7,7 +7,7 @@
 //! 3. No lock may be left on the server.
 //!
 //! `ticketlock-history` checks what the clients observed. [`lock_objects`] checks that at most one client considers a lock
-//! as held. A panic in any task makes the run fail.
+//! as held, and [`stubs`] does the same for programs on generated stubs. A panic in any task makes the run fail.
 //!
 //! Every fourth seed runs [`partitions`] instead: moves, manual holds, and backups that are restored.
 //!
@@ -22,6 +22,7 @@ pub mod net;
 pub mod partitions;
 mod report;
 mod run;
+pub mod stubs;
 
 pub use report::Report;
 pub use run::run;

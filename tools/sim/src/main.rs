@@ -37,6 +37,7 @@ struct Totals {
     events: AtomicU64,
     faults: AtomicU64,
     object_grants: AtomicU64,
+    stub_grants: AtomicU64,
     failed_seeds: AtomicU64,
 }
 
@@ -75,18 +76,19 @@ fn main() -> anyhow::Result<ExitCode> {
             });
         }
     });
-    let [grants, events, faults, object_grants, failed_seeds] = [
+    let [grants, events, faults, object_grants, stub_grants, failed_seeds] = [
         totals.grants,
         totals.events,
         totals.faults,
         totals.object_grants,
+        totals.stub_grants,
         totals.failed_seeds,
     ]
     .map(AtomicU64::into_inner);
     writeln!(
         std::io::stdout(),
         "{} seeds ({first}..{end}): {faults} faults, {grants} grants, {object_grants} grants to lock objects, \
-         {events} events; {failed_seeds} seeds failed",
+         {stub_grants} to stubs, {events} events; {failed_seeds} seeds failed",
         end - first
     )?;
     Ok(if failed_seeds == 0 {
@@ -110,7 +112,13 @@ fn run_seed(seed: u64, twice: bool, totals: &Totals) -> anyhow::Result<()> {
         .unwrap_or_default()
         .split(' ')
         .map(str::parse::<u64>);
-    let all = [&totals.grants, &totals.events, &totals.faults, &totals.object_grants];
+    let all = [
+        &totals.grants,
+        &totals.events,
+        &totals.faults,
+        &totals.object_grants,
+        &totals.stub_grants,
+    ];
     for (total, count) in all.into_iter().zip(counts) {
         total.fetch_add(count?, Ordering::Relaxed);
     }
@@ -150,9 +158,13 @@ fn run_in_this_process(seed: u64) -> anyhow::Result<ExitCode> {
         events,
         faults,
         object_grants,
+        stub_grants,
         trace,
         ..
     } = ticketlock_sim::run(seed)?;
-    writeln!(std::io::stdout(), "{grants} {events} {faults} {object_grants}\n{trace}")?;
+    writeln!(
+        std::io::stdout(),
+        "{grants} {events} {faults} {object_grants} {stub_grants}\n{trace}"
+    )?;
     Ok(ExitCode::SUCCESS)
 }

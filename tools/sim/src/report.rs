@@ -9,6 +9,8 @@ pub struct Report {
     pub events: usize,
     /// The number of grants to lock objects.
     pub object_grants: usize,
+    /// The number of grants to programs on generated stubs.
+    pub stub_grants: usize,
     /// The number of faults that were injected.
     pub faults: usize,
     /// All events that clients recorded, one per line. Two runs of the same seed have the same trace.

@@ -23,6 +23,7 @@ use crate::journal::JournalState;
 use crate::lock_objects::{LockObjects, use_lock_objects};
 use crate::net::{dial, server_name, server_url};
 use crate::report::Report;
+use crate::stubs::StubPrograms;
 use server::{ServerState, run_server};
 
 /// The time during which faults occur.
@@ -42,12 +43,15 @@ struct Traffic {
     workers_per_client: u32,
     keys_per_mode: u64,
     grace: Duration,
+    /// Each client also runs a program on generated stubs.
+    uses_stubs: bool,
 }
 
 const BUSY_CLIENTS: Traffic = Traffic {
     workers_per_client: 3,
     keys_per_mode: 2,
     grace: Duration::from_secs(5),
+    uses_stubs: false,
 };
 /// These clients send little while they wait, and their grace period is over 10 s. A final grant then needs a message from
 /// the last 20 ms, so they get turn notices (G9).
@@ -55,6 +59,7 @@ const IDLE_WAITERS: Traffic = Traffic {
     workers_per_client: 1,
     keys_per_mode: 1,
     grace: Duration::from_secs(11),
+    uses_stubs: false,
 };
 
 thread_local!(static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) });
@@ -103,7 +108,8 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
         let of_server = Rc::clone(&shared);
         sim.host(server_name(server), move || run_server(Rc::clone(&of_server), server));
     }
-    let traffic = if seed % 8 < 4 { BUSY_CLIENTS } else { IDLE_WAITERS };
+    let mut traffic = if seed % 8 < 4 { BUSY_CLIENTS } else { IDLE_WAITERS };
+    traffic.uses_stubs = seed.is_multiple_of(2);
     for number in 0..clients {
         let of_client = Rc::clone(&shared);
         sim.host(host_name(number), move || {
@@ -162,6 +168,7 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
         grants: checked.grants,
         events: checked.events,
         object_grants: shared.lock_objects.grants(),
+        stub_grants: shared.stubs.grants(),
         faults: faults.len(),
         trace,
     })
@@ -196,6 +203,7 @@ struct SharedState {
     servers: Vec<ServerState>,
     clocks: Vec<Arc<ClientClock>>,
     lock_objects: Arc<LockObjects>,
+    stubs: StubPrograms,
     /// True if workers must not start another operation.
     is_stopping: AtomicBool,
 }
@@ -244,6 +252,7 @@ impl SharedState {
             servers: (0..servers).map(|_| ServerState::default()).collect(),
             clocks,
             lock_objects: Arc::default(),
+            stubs: StubPrograms::default(),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -300,6 +309,9 @@ async fn run_client(shared: Rc<SharedState>, number: u32, traffic: Traffic) -> t
             }
         }));
     }
+    if traffic.uses_stubs {
+        workers.push(tokio::task::spawn_local(run_stubs(Rc::clone(&shared))));
+    }
     let client_of_jobs = client.client().clone();
     workers.push(tokio::task::spawn_local(run_jobs(
         Rc::clone(&shared),
@@ -318,6 +330,12 @@ async fn run_client(shared: Rc<SharedState>, number: u32, traffic: Traffic) -> t
     // This also closes the client.
     locks.stop(Duration::from_secs(5)).await?;
     Ok(())
+}
+
+async fn run_stubs(shared: Rc<SharedState>) {
+    let random = Random::new(shared.random.next_u64());
+    let is_stopping = || shared.is_stopping.load(Ordering::SeqCst);
+    shared.stubs.run(&shared.server_urls(), random, is_stopping).await;
 }
 
 /// Runs jobs, and now and then a round as an operator.

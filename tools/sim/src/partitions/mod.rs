@@ -138,6 +138,7 @@ pub(crate) fn run(seed: u64) -> anyhow::Result<Report> {
         grants: trace.iter().filter(|line| line.contains(" granted ")).count(),
         events: trace.len(),
         object_grants: 0,
+        stub_grants: 0,
         trace: trace.join("\n"),
     })
 }
