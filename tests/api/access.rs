@@ -14,6 +14,9 @@ use ticketlock_client::Client;
 use ticketlock_proto::v1;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 use tower::ServiceExt as _;
 
 use crate::errors::start_server_with_faults;
@@ -272,6 +275,40 @@ async fn the_health_check_of_aws_needs_no_token() {
     assert_eq!(status.expect("a status").code(), Code::Unimplemented);
 }
 
+/// Goal: with an access file, an unknown method is still unimplemented, and health can be watched without a token, but only
+/// by as many streams as a connection may have.
+#[tokio::test]
+async fn standard_grpc_works_with_an_access_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("access.toml");
+    write_access(&path, &[]);
+    let server = start_server(config(|config| config.access = Some(path))).await;
+    for method in ["ticketlock.v1.LockService/Unknown", "other.Service/Call"] {
+        let request = http::Request::post(format!("{}/{method}", server.endpoint));
+        let request = request.header("content-type", "application/grpc");
+        let request = request.body(tonic::body::Body::empty()).expect("valid");
+        let response = server.channel().await.oneshot(request).await.expect("a response");
+        let status = Status::from_header_map(response.headers()).expect("a status");
+        assert_eq!(status.code(), Code::Unimplemented, "{method}");
+    }
+
+    let mut health = HealthClient::new(server.channel().await);
+    let limits = Limits::default();
+    let mut watches = Vec::new();
+    for _ in 0..limits.streams_per_connection_max - limits.streams_reserved {
+        let watch = health.watch(HealthCheckRequest::default()).await;
+        let mut watch = watch.expect("allowed").into_inner();
+        let update = watch.message().await.expect("no error").expect("an update");
+        assert_eq!(update.status(), ServingStatus::Serving);
+        watches.push(watch);
+    }
+    let refused = health.watch(HealthCheckRequest::default()).await;
+    assert_eq!(
+        code_and_reason(&refused.expect_err("over the limit")).1,
+        "TOO_MANY_STREAMS"
+    );
+}
+
 pub async fn connect(server: &TestServer, identity: &str) -> Client {
     let builder = Client::builder().endpoint(&server.endpoint).owner("same name");
     let builder = builder.token(&format!("secret of {identity}")).expect("valid");
@@ -448,7 +485,7 @@ async fn the_token_is_checked_at_the_grant() {
         .into_inner();
     let token = granted(&mut held).await.fencing_token;
     let mut removed = locks
-        .lock(named("deploy", request("deploy/k", "a")))
+        .lock(named("deploy", calls::stream_scoped("deploy/k", "a")))
         .await
         .expect("open")
         .into_inner();

@@ -3,7 +3,7 @@
 
 #![expect(clippy::expect_used, clippy::panic, reason = "tests")]
 
-use test_support::calls::{LockClient, event, granted, lock, queued, request, unlock};
+use test_support::calls::{LockClient, event, granted, lock, queued, stream_scoped, unlock};
 use test_support::server::{config, start_server};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
@@ -11,7 +11,7 @@ use ticketlock_proto::v1::lock_response::Event;
 fn detecting(key: &str, owner: &str) -> v1::LockRequest {
     v1::LockRequest {
         detect_deadlock: true,
-        ..request(key, owner)
+        ..stream_scoped(key, owner)
     }
 }
 

@@ -9,6 +9,7 @@ mod chains;
 mod control;
 mod cycles;
 mod deadlock;
+mod default_policy;
 mod errors;
 mod headers;
 mod http;

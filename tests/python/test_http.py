@@ -10,6 +10,7 @@ import urllib.error
 import urllib.request
 
 from processes import BOUND_SECONDS, Server
+from support.pauses import wait_for
 
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 
@@ -33,6 +34,33 @@ class HttpTest(unittest.TestCase):
         self.assertEqual((refused["acquired"], refused["error"]), (False, "REFUSED_REASON_WAIT_TIMEOUT"))
         self.assertTrue(self.post("/unlock", key="layer", fencing_token=locked["fencing_token"])["released"])
 
+    def conflict(self, path, **fields):
+        with self.assertRaises(urllib.error.HTTPError) as caught:
+            self.post(path, **fields)
+        self.assertEqual(caught.exception.code, 409)
+        return json.load(caught.exception)
+
+    def take(self, key, **fields):
+        return {"key": key, "fencing_token": self.post("/v1/lock", key=key, owner="ann", **fields)["granted"]["fencing_token"]}
+
+    def test_renewing_or_unlocking_a_lost_lock_fails(self):
+        lost = self.take("lost", ttl="0.1s")
+        held = self.take("lost", ttl="600s")
+        results = self.conflict("/v1/renew", items=[held, lost])["results"]
+        self.assertEqual([result["status"] for result in results], ["RENEW_STATUS_RENEWED", "RENEW_STATUS_NOT_HELD"])
+        self.assertEqual(self.conflict("/v1/unlock", **lost)["ended_by"], "LOST_REASON_EXPIRED")
+        self.assertFalse(self.post("/unlock", **lost)["released"])
+
+        # After 60 s, the server no longer knows that the lock was lost.
+        is_forgotten = lambda: self.conflict("/v1/unlock", **lost)["ended_by"] == "LOST_REASON_UNSPECIFIED"
+        wait_for("the loss to be forgotten", is_forgotten, timeout_seconds=60 + BOUND_SECONDS)
+
+    def test_only_a_retry_of_an_unlock_succeeds_again(self):
+        lock = self.take("retried")
+        for _ in range(2):
+            self.assertEqual(self.post("/v1/unlock", **lock, unlock_id="A" * 22 + "==")["result"], "UNLOCK_RESULT_RELEASED")
+        self.assertEqual(self.conflict("/v1/unlock", **lock)["result"], "UNLOCK_RESULT_ALREADY_RELEASED")
+
     def test_the_result_of_a_wait_names_the_store(self):
         held = self.post("/v1/lock", key="awaited", owner="node-1")
         with self.assertRaises(urllib.error.HTTPError) as caught:
@@ -46,6 +74,8 @@ class HttpTest(unittest.TestCase):
             ("POST", "/v1/lock", {"key": "k", "owner": "o", "mode": "SHARED"}, ["400", "mode: must be ", "LOCK_MODE_SHARED"]),
             ("POST", "/v1/renew", {"items": [{"key": "k", "fencing_token": "null"}]}, ["400", "items.fencing_token: "]),
             ("GET", "/v1/lock", None, ["405", "/v1/lock only supports POST"]),
+            ("POST", "/ticketlock.v1.LockService/TryLock", {"key": "k", "owner": "o"}, ["415", "/v1/"]),
+            ("GET", "/grpc.health.v1.Health/Check", None, ["415", "application/grpc"]),
             ("GET", "/metrics", None, ["404", "8477"]),
         ]:
             with self.subTest(path=path), self.assertRaises(urllib.error.HTTPError) as caught:
@@ -79,7 +109,9 @@ class HttpTest(unittest.TestCase):
             content = description["paths"][path]["post"]["requestBody"]["content"]["application/json"]
             required = description["components"]["schemas"][content["schema"]["$ref"].split("/")[-1]]["required"]
             example = content["example"] | ({"key": path} if "key" in required else {})
-            self.assertEqual((status(path, example), bool(required)), (200, True), path)
+            # The fencing token of the examples belongs to no lock.
+            expected = 409 if path in ("/v1/renew", "/v1/unlock") else 200
+            self.assertEqual((status(path, example), bool(required)), (expected, True), path)
             for name in required:
                 self.assertEqual(status(path, {key: value for key, value in example.items() if key != name}), 400, (path, name))
 

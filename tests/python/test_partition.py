@@ -88,3 +88,24 @@ class PartitionTest(unittest.TestCase):
         self.assertLessEqual(time.monotonic() - started, bound)
         self.assertGreater(second, first)
         self.assertIsNone(holder.process.poll(), "the holder has noticed the partition, so packets were not dropped silently")
+
+    def test_a_partitioned_holder_of_server_sent_events_loses_its_lock(self):
+        """HTTP/1.1 has no pings. The server notices the partition because its next keepalive comment is not acknowledged."""
+        server_side, far = (Namespace(self, name) for name in ("sse-server", "sse-far"))
+        server_side.connect("to-far", far, "10.91.2")
+        flags = ["--keepalive-interval", f"{KEEPALIVE_INTERVAL_SECONDS:g}s"]
+        flags += ["--keepalive-timeout", f"{KEEPALIVE_TIMEOUT_SECONDS:g}s"]
+        server = Server(*flags, "--insecure", listen="0.0.0.0:0", prefix=server_side.prefix())
+        self.addCleanup(server.stop)
+        port = server.grpc.rsplit(":", 1)[1]
+
+        curl = ["curl", "-sN", "--noproxy", "*", "-H", "Accept: text/event-stream", "-d", '{"key": "cut", "owner": "far", "ttl": "1s"}']
+        holder = Child(*far.prefix(), *curl, f"http://10.91.2.1:{port}/v1/lock")
+        self.addCleanup(holder.stop)
+        holder.expect('"granted"')
+        waiter = Child(*server_side.prefix(), sys.executable, LOCKER, f"127.0.0.1:{port}", "cut", "near")
+        self.addCleanup(waiter.stop)
+        waiter.expect(r"^queued")
+
+        server_side.drop_packets("to-far")
+        waiter.expect(r"^granted", seconds=60)

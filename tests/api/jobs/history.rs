@@ -151,6 +151,36 @@ async fn a_connected_lease_is_only_at_work_in_a_command() {
     }
 }
 
+/// Goal: an outcome that the application did not choose is no success of a job with `once`, also when the unlock is retried
+/// after a restart. Other locks record it.
+#[tokio::test]
+async fn a_job_needs_a_chosen_outcome() {
+    let site = Site::start("");
+    let by_default = |key, grant| v1::UnlockRequest {
+        outcome_is_default: true,
+        unlock_id: vec![1; 16],
+        ..unlock_with(key, grant, Success)
+    };
+    let (_stream, grant) = site.acquire(once("job", "ann", "monday")).await;
+    assert!(site.unlock(by_default("job", &grant)).await.outcome_was_required);
+    let site = site.restart();
+    assert!(site.unlock(by_default("job", &grant)).await.outcome_was_required);
+    let _rerun = site.acquire(once("job", "bob", "monday")).await;
+
+    let recorded = v1::LockRequest {
+        record_run: true,
+        ..request("other", "ann")
+    };
+    let (_stream, grant) = site.acquire(recorded).await;
+    assert!(!site.unlock(by_default("other", &grant)).await.outcome_was_required);
+    assert!(
+        site.history("other", |it| it.only_failures = true)
+            .await
+            .events
+            .is_empty()
+    );
+}
+
 /// Goal: with `outcome_if_detached`, a success only counts for a lock that no connected holder works under.
 #[tokio::test]
 async fn a_stranger_only_reports_the_success_of_a_detached_lock() {

@@ -1,6 +1,6 @@
 """A client that never calls `Renew` keeps its lock for `Granted.ttl`, counted from its first send.
 
-Each test acquires a key in every way under both recommended policies, queues a rival behind each holder, and causes one fault.
+Each test acquires a key in every way under each policy that promises this, queues a rival behind each holder, and causes one fault.
 All processes share one clock, so the tests check the whole lease instead of the 98% that a client may rely on.
 """
 
@@ -230,7 +230,7 @@ class Scene(unittest.TestCase):
     def check_promise(self, *stops):
         """Replaces the active server once for each signal. Half of the holders close their connections before that."""
         holders = {}
-        policies = {"lease": LEASE, "grace": GRACE}
+        policies = {"default": {}, "lease": LEASE, "grace": GRACE}
         for way, policy, state in itertools.product(WAYS, policies, ["closed", "open"]):
             key = f"{way.__name__}/{policy}/{state}"
             holders[key] = way(self.servers[0].grpc, key, **policies[policy])
@@ -302,7 +302,10 @@ class OutsideThePromiseTest(Scene):
                 holder.channel.close()
 
         policies = {
-            "release": {"client_renews": True},
+            "release": {
+                "on_disconnect": "ON_DISCONNECT_RELEASE",
+                "client_renews": True,
+            },
             "short-grace": GRACE | {"grace": {"seconds": 1}},
             "server-renews": GRACE | {"client_renews": False},
         }

@@ -6,6 +6,7 @@ import shutil
 
 from support.commands import run
 from support.paths import ROOT
+from support.pauses import wait_for
 
 from manual.examples import ManualTest, blocks
 
@@ -90,13 +91,15 @@ class StubsTest(ManualTest):
             re.sub(r"token \d+", "token [0-9]+", shown.strip()),
         )
 
-    def test_by_default_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
-        losses = "curl -sS localhost:8477/metrics | grep '^ticketlock_losses_total.*disconnected' | cut -d ' ' -f 2"
-        for unlocks, expected in [(True, "0"), (False, "1")]:
-            holder = self.start(GRPCURL)
-            token = holder.expect(r'"fencing_?[tT]oken": "(\d+)"')[1]
-            if unlocks:
-                self.output_of(f"ticketlock unlock deploy/web --token {token}")
-            holder.stop()
-            self.output_of("ticketlock wait deploy/web")
-            self.assertEqual(self.output_of(losses), expected)
+    def test_by_default_a_lock_outlives_its_stream_until_its_unlock(self) -> None:
+        holder = self.start(GRPCURL)
+        token = holder.expect(r'"fencing_?[tT]oken": "(\d+)"')[1]
+        holder.stop()
+        wait_for(
+            "the stream to close",
+            lambda: (
+                "was last heard from" in self.output_of("ticketlock show deploy/web")
+            ),
+        )
+        self.output_of(f"ticketlock unlock deploy/web --token {token}")
+        self.output_of("ticketlock lock deploy/web --no-wait -- true")

@@ -1,5 +1,6 @@
 """The examples of the README and of docs/reference/http.md do what the pages show, and no example of the manual works without its lock."""
 
+import itertools
 import json
 import os
 import re
@@ -260,3 +261,19 @@ class LocalRefusalTest(RefusalChecks, LocalTest):
                 self.assertEqual(
                     (status != 0, output.count("working in")), (True, 1), output
                 )
+
+    def test_the_http_script_keeps_its_lock_until_a_signalled_step_ends(self) -> None:
+        script = blocks("docs/reference/http.md", "sh")[0]
+        (self.folder / "script").write_text(script)
+        held = "curl -sS localhost:8476/v1/locks/jobs/report | jq .held"
+        for shell, name in itertools.product(["sh", "bash"], ["TERM", "INT"]):
+            with self.subTest(shell=shell, signal=name):
+                # A shell without the traps would unlock while this step waits.
+                wait = "ticketlock wait jobs/report --wait 2s"
+                self.with_work(
+                    script, f"kill -{name} $PPID; {wait}; echo held=$({held})"
+                )
+                status, output = self.start(f"{shell} script").finish()
+                self.assertIn("held=true", output)
+                self.assertEqual((status > 128, output.count("working in")), (True, 1))
+                self.assertEqual(self.output_of(held), "false")

@@ -13,6 +13,7 @@ int main(int, char** arguments) {
   v1::LockRequest request;
   request.set_key(arguments[1]);
   request.set_owner("ann");
+  request.set_on_disconnect(v1::ON_DISCONNECT_RELEASE);
 
   grpc::ClientContext context;
   auto stream = locks.Lock(&context, request);

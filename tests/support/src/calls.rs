@@ -21,6 +21,14 @@ pub fn request(key: &str, owner: &str) -> v1::LockRequest {
     }
 }
 
+/// Returns a request whose lock is released when its stream closes.
+pub fn stream_scoped(key: &str, owner: &str) -> v1::LockRequest {
+    v1::LockRequest {
+        on_disconnect: v1::OnDisconnect::Release.into(),
+        ..request(key, owner)
+    }
+}
+
 /// Returns an unlock request with a fencing token.
 pub fn unlock(key: &str, owner: &str, token: u64) -> v1::UnlockRequest {
     v1::UnlockRequest {
