@@ -8,11 +8,14 @@ import itertools
 import pickle
 import signal
 import sys
+import threading
+import traceback
 from collections.abc import Callable
 from types import FrameType
+from unittest import mock
 
 import uvloop
-from processes import Server
+from processes import BOUND_SECONDS, Server
 from support.cases import TestCase
 from support.paths import ROOT
 
@@ -144,6 +147,106 @@ class ExitTest(TestCase):
             interrupt(stop)
         except SystemExit:
             self.check(stop, is_done=True)
+
+
+class Interruption(Exception):
+    """What a signal handler raises, such as Celery's `SoftTimeLimitExceeded`."""
+
+
+def interrupt_at(
+    position: int, function: Work, skipped: Callable[[FrameType], bool]
+) -> BaseException | None:
+    """Raises in `function` before its bytecode number `position`, as a signal handler can. Returns the exception, or `None` if
+    `function` has fewer bytecodes.
+    """
+    positions = itertools.count()
+    error = KeyboardInterrupt() if position % 2 else Interruption()
+
+    def trace(frame: FrameType, event: str, _: object) -> object:
+        frame.f_trace_opcodes = True
+        if event == "opcode" and not skipped(frame) and next(positions) == position:
+            raise error
+        return trace
+
+    # Python 3.12 only enables opcode events if a frame has asked for them before.
+    sys._getframe().f_trace_opcodes = True
+    sys.settrace(trace)
+    try:
+        function()
+    except (KeyboardInterrupt, Exception):
+        assert error.__traceback__, "another error"
+    finally:
+        sys.settrace(None)
+    return error if error.__traceback__ else None
+
+
+class InterruptionTest(TestCase):
+    def setUp(self) -> None:
+        self.server = self.enterContext(Server())
+        self.client = self.enterContext(ticketlock.Client(self.server.grpc))
+        self.other = self.enterContext(ticketlock.Client(self.server.grpc))
+        self.client.get("k")
+        # An exception in a finalizer is only printed.
+        self.enterContext(mock.patch("sys.unraisablehook"))
+
+    def check(self, call: Callable[[str], object], skipped=lambda _: False) -> None:
+        # The first call fills caches, so it has other bytecodes.
+        call("first")
+        # The application may keep an exception, and with it the frames of the call.
+        errors = []
+        keys = (f"k/{number}" for number in itertools.count())
+        while error := interrupt_at(
+            len(errors), functools.partial(call, next(keys)), skipped
+        ):
+            errors.append(error)
+        self.assertGreater(len(errors), 100)
+        # This makes sure that the server has seen all requests.
+        self.client.lock("last")
+        for number in range(len(errors)):
+            self.other.lock(f"k/{number}", wait_timeout=BOUND_SECONDS)
+
+    def test_no_bytecode_of_run_leaks_a_lock(self) -> None:
+        self.check(lambda key: self.client.run(key, lambda *_: None))
+
+    def test_no_bytecode_of_run_many_leaks_a_lock(self) -> None:
+        self.check(lambda key: self.client.run_many([key, "z"], lambda *_: None))
+
+    def test_no_bytecode_of_a_decorated_function_leaks_a_lock(self) -> None:
+        self.check(self.client.locked(lambda key: key)(lambda _: None))
+
+    def test_the_functions_that_a_block_calls_leak_no_lock(self) -> None:
+        def block(key: str) -> None:
+            with self.client.lock(key):
+                pass
+
+        # Python gives no guarantee for the bytecodes that hand the lock to the block and back.
+        handovers = ("block", "lock", "_acquire", "__enter__", "__exit__")
+        self.check(block, lambda frame: frame.f_code.co_name in handovers)
+
+    def test_an_interrupted_start_leaves_one_event_loop(self) -> None:
+        start = threading.Thread.start
+
+        def start_and_raise(thread: threading.Thread) -> None:
+            start(thread)
+            if threading.current_thread() is threading.main_thread():
+                raise Interruption
+
+        def count_loops() -> int:
+            frames = sys._current_frames()
+            stacks = [
+                traceback.extract_stack(frames[it]) for it in frames.keys() - earlier
+            ]
+            return sum(
+                it.name == "_run_until_stopped" for stack in stacks for it in stack
+            )
+
+        self.other.get("k")
+        earlier = set(sys._current_frames())
+        client = self.enterContext(ticketlock.Client(self.server.grpc))
+        with mock.patch.object(threading.Thread, "start", start_and_raise):
+            self.assertRaises(Interruption, client.get, "k")
+        client.lock("k").unlock()
+        self.assertEqual(count_loops(), 1)
 
 
 class ErrorTest(TestCase):

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ticketlock import _bodies, _callers
+from ticketlock._calls import Call
+from ticketlock._client import is_closed_error
 from ticketlock._ending import Cause, Ending, judge_release
 from ticketlock._plan import NEEDS_ASYNCIO, Plan, Work
 from ticketlock._steps import Acquisition, Unlocks, Working
@@ -38,25 +40,38 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending
     acquisition = Acquisition(plan, stop)
     working = Working(plan, stop)
     unlocks = Unlocks(plan, stop, acquisition, working)
+    calls = plan.sessions.calls
+    call = Call(calls)
 
-    refusal = None
-    try:
-        tickets = ask(plan.sessions, acquisition.start)
-        # `Working` captures the callback's exception. The block raises only if the
-        # callback must not start.
-        with working:
-            result = work(plan.claims, tickets, event)
-            working.value = _bodies.check_coroutine(result, NEEDS_ASYNCIO)
-    except Exception as error:
-        refusal = error
-    finally:
+    def acquire(done: Done[list[Ticket]]) -> None:
+        calls.add(call, lambda: unlocks.start(lambda _: None))
+        acquisition.start(done)
+
+    def release(done: Done[None]) -> None:
+        calls.discard(call)
+        unlocks.start(done)
+
+    def take_steps() -> Exception | None:
         try:
-            if not plan.is_forked():
-                ask(plan.sessions, unlocks.start)
-        except RuntimeError:
-            # The client is closed, and closing it already ended the claims.
-            pass
+            tickets = ask(plan.sessions, acquire)
+            # `Working` captures the callback's exception. The block raises only if the
+            # callback must not start.
+            with working:
+                result = work(plan.claims, tickets, event)
+                working.value = _bodies.check_coroutine(result, NEEDS_ASYNCIO)
+        except Exception as error:
+            return error
+        finally:
+            try:
+                if not plan.is_forked():
+                    ask(plan.sessions, release)
+            except RuntimeError as error:
+                # Closing the client has already ended the claims.
+                if not is_closed_error(error):
+                    raise
+        return None
 
+    refusal = call.run(take_steps)
     return _ending(plan, stop, refusal, working, unlocks)
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from ticketlock import _api, _options, _process
 from ticketlock._callers import Callers
+from ticketlock._calls import OpenCalls
 from ticketlock._connection import Connection
 from ticketlock._leases import LEASE_PART
 from ticketlock._loops import Loop, Task
@@ -109,6 +110,7 @@ class Sessions:
         # Locks that are held or requested.
         self.holds: set[Hold] = set()
         self.callers = Callers()
+        self.calls = OpenCalls(loop)
         self.runs: set[OpenRun] = set()
         # The claims that `close` has ended, but whose `with` blocks are still running.
         # Their locks stay held until then.
@@ -312,6 +314,7 @@ class Sessions:
             # Nothing renews the lock any more, so the block's exit must report the loss.
             claim.loss = claim.loss or claim.reason
         self.blocks.clear()
+        self.calls.close()
         for done in waiting:
             done(None)
         self._finish_inside_blocks()

@@ -385,6 +385,12 @@ class Claim:
         else:
             self.unlock(None, lambda _: done(None))
 
+    def withdraw_soon(self) -> None:
+        """Like `withdraw`, without waiting. Callable from any thread."""
+        self.is_in_block = False
+        if not self.is_inherited():
+            self.sessions.loop.post(lambda: self.withdraw(lambda _: None))
+
     def extend(self, ttl: float | None, done: Done[None]) -> None:
         if not self.hold or not self.valid_for():
             done(self.not_held())

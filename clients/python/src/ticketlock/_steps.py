@@ -272,8 +272,14 @@ class Unlocks:
         # The completion callback. Set only while the caller is waiting.
         self._done: Done[None] | None = None
         self._timer: Timer | None = None
+        self._has_started = False
 
     def start(self, done: Done[None]) -> None:
+        # An interrupted caller's request can arrive after `OpenCalls` has stepped in.
+        if self._has_started:
+            done(None)
+            return
+        self._has_started = True
         self._done = done
         self._stop.is_over = True
         if not self._working.has_begun:

@@ -48,6 +48,9 @@ class ThreadLoop:
         self._timers: dict[_Timer, float] = {}
         # Reentrant, because a signal handler can use the client.
         self._mutex = threading.RLock()
+        self._has_selector = False
+        # Never released. The thread that acquires it runs the loop.
+        self._first_thread = threading.Lock()
         self._is_started = False
         self._is_stopped = False
         # True if the loop may be blocked in `select`, so that `post` must wake it.
@@ -67,9 +70,7 @@ class ThreadLoop:
                 self._tasks.remove(task)
                 return False
         elif self._is_asleep:
-            self._is_asleep = False
-            with contextlib.suppress(OSError):
-                self._waker.send(b"\0")
+            self._wake()
         return True
 
     def call_soon(self, task: Task) -> None:
@@ -92,19 +93,39 @@ class ThreadLoop:
         self.log_thread.close()
         self.spare.close()
 
+    def _wake(self) -> None:
+        try:
+            self._is_asleep = False
+            self._waker.send(b"\0")
+        except BaseException as error:
+            # A loop that has just stopped has closed the socket.
+            if isinstance(error, OSError) and self._is_stopped:
+                return
+            # A signal handler has raised. Without this, no later task would wake the loop.
+            with contextlib.suppress(OSError):
+                self._waker.send(b"\0")
+            raise
+
     def _start(self) -> None:
+        """Starts the thread. If a signal handler interrupts this, it can be repeated."""
         with self._mutex:
             if self._is_started:
                 return
-            self._selector = selectors.DefaultSelector()
-            self._waker, self._woken = socket.socketpair()
-            self._selector.register(
-                self._woken,
-                selectors.EVENT_READ,
-                lambda _events: self._woken.recv(4096),
-            )
-            start_thread(self._run, daemon=True)
+            if not self._has_selector:
+                self._selector = selectors.DefaultSelector()
+                self._waker, self._woken = socket.socketpair()
+                self._selector.register(
+                    self._woken,
+                    selectors.EVENT_READ,
+                    lambda _events: self._woken.recv(4096),
+                )
+                self._has_selector = True
+            start_thread(self._run_if_first, daemon=True)
             self._is_started = True
+
+    def _run_if_first(self) -> None:
+        if self._first_thread.acquire(blocking=False):
+            self._run()
 
     def _run(self) -> None:
         self.spare.open()

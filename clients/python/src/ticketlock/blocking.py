@@ -18,6 +18,7 @@ from typing import Any, TypeVar, cast
 
 from ticketlock import _bodies, _callers, _options, _process, aio
 from ticketlock._attempt import attempt_in_thread
+from ticketlock._calls import Call
 from ticketlock._client import Configuration, Sessions, is_closed_error
 from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
@@ -26,6 +27,7 @@ from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._plan import Plan, check_work, for_all_keys, for_one_key
 from ticketlock._threads import CallbackThread, ThreadLoop
+from ticketlock._ticket import Done, Ticket
 from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
@@ -208,7 +210,7 @@ class Client:
             on_contended=on_contended,
             on_release_requested=on_release_requested,
         )
-        return self._acquire(options, cancel)
+        return _acquire(self._runtime().claim(options), cancel)
 
     def try_lock(
         self,
@@ -266,7 +268,7 @@ class Client:
             on_release_requested=on_release_requested,
         )
         try:
-            return self._acquire(options, cancel=None)
+            return _acquire(self._runtime().claim(options), cancel=None)
         except NotAcquired as refusal:
             if refusal._is_retryable():
                 return None
@@ -287,14 +289,23 @@ class Client:
         as with a generator, `@contextmanager` or a decorator that hides an `async def`.
         """
         key_of = _options.key_function(self.lock, key, options)
+        cancel = options.get("cancel")
+        _check_cancel(cancel)
 
         def decorate(function: _Function) -> _Function:
             def call(*arguments: Any, **keywords: Any) -> Any:
-                with self.lock(key_of(*arguments, **keywords), **options) as lock:
-                    result = function(*arguments, **keywords)
-                    _bodies.check_locked(function, result)
-                    lock._claim.check_not_closed()
-                return result
+                key = key_of(*arguments, **keywords)
+                claim = self._runtime().claim(Options.of(key, options))
+                this_call = Call(claim.sessions.calls)
+
+                def run_locked() -> Any:
+                    with _acquire(claim, cancel, this_call):
+                        result = function(*arguments, **keywords)
+                        _bodies.check_locked(function, result)
+                        claim.check_not_closed()
+                    return result
+
+                return this_call.run(run_locked)
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
                 key = key_of(*arguments, **keywords)
@@ -309,17 +320,15 @@ class Client:
                     # Make sure that the lock is released even if the event loop was
                     # closed before the task finished. The client's thread would
                     # otherwise renew it forever.
-                    if not claim.is_stopped and not claim.is_inherited():
-                        claim.sessions.loop.post(
-                            functools.partial(claim.withdraw, lambda _: None)
-                        )
+                    if not claim.is_stopped:
+                        claim.withdraw_soon()
 
             _options.check_decorated(function)
             if _bodies.is_generator_function(function):
                 raise _bodies.generator_error("locked", function)
             if not inspect.iscoroutinefunction(function):
                 return cast(_Function, functools.wraps(function)(call))
-            if options.get("cancel"):
+            if cancel:
                 raise TypeError(
                     "cancel: not supported for a coroutine function; "
                     "cancel its task instead"
@@ -393,29 +402,6 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def _acquire(self, options: Options, cancel: threading.Event | None) -> Lock:
-        claim = self._runtime().claim(options)
-        caller = claim.sessions.callers.this_thread()
-        try:
-            result = Result(claim.sessions, claim.acquire, caller)
-            while cancel and not result.is_ready():
-                if cancel.is_set():
-                    text = (
-                        f"lock {claim.options.key} was not acquired: "
-                        "the request was cancelled"
-                    )
-                    raise NotAcquired("CANCELLED", claim.with_dns_status(text))
-                result.wait(POLL_SECONDS)
-            return Lock(claim, result.get())
-        except BaseException:
-            # After Ctrl-C or `cancel`, cancel the request even if it has just been
-            # granted. `RuntimeError` means that the client is closed and has already
-            # done so.
-            if not claim.has_ended:
-                with contextlib.suppress(RuntimeError):
-                    Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
-            raise
 
     def _plan(
         self,
@@ -514,12 +500,17 @@ class Lock(BaseLock):
             return ask(self._claim.sessions, self._claim.detach)
 
     def __enter__(self) -> Lock:
-        _callers.enter_block(self._claim)
-        if self._claim.is_closed():
-            # `close` may not have seen this block, and then releases the lock.
-            self.__exit__(LockLost, self._claim.reason, None)
-            self._claim.check_not_closed()
-        return self
+        try:
+            _callers.enter_block(self._claim)
+            if self._claim.is_closed():
+                # `close` may not have seen this block, and then releases the lock.
+                self.__exit__(LockLost, self._claim.reason, None)
+                self._claim.check_not_closed()
+            return self
+        except BaseException:
+            # A signal handler can raise anywhere, and `__exit__` will not be called.
+            self._claim.withdraw_soon()
+            raise
 
     def __exit__(
         self,
@@ -527,6 +518,14 @@ class Lock(BaseLock):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        try:
+            self._leave_block(error)
+        except BaseException:
+            # A signal handler can raise before the unlock is sent.
+            self._claim.withdraw_soon()
+            raise
+
+    def _leave_block(self, error: BaseException | None) -> None:
         self._claim.is_in_block = False
         try:
             self._unlock(self._is_success(error), "")
@@ -579,6 +578,40 @@ class _Runtime:
     def _needs_spare(self) -> bool:
         """True if a held lock has an `on_lost` callback. Callable from any thread."""
         return any(hold.may_call_on_lost() for hold in self.sessions.holds.copy())
+
+
+def _acquire(
+    claim: Claim, cancel: threading.Event | None, call: Call | None = None
+) -> Lock:
+    """Waits for the lock. If it belongs to a `call`, it cannot outlive that call."""
+    caller = claim.sessions.callers.this_thread()
+
+    def acquire(done: Done[Ticket]) -> None:
+        if call:
+            calls = claim.sessions.calls
+            calls.add(call, lambda: claim.withdraw(lambda _: None))
+            claim.watch(lambda _: calls.discard(call))
+        claim.acquire(caller, done)
+
+    try:
+        result = Result(claim.sessions, acquire)
+        while cancel and not result.is_ready():
+            if cancel.is_set():
+                text = (
+                    f"lock {claim.options.key} was not acquired: "
+                    "the request was cancelled"
+                )
+                raise NotAcquired("CANCELLED", claim.with_dns_status(text))
+            result.wait(POLL_SECONDS)
+        return Lock(claim, result.get())
+    except BaseException:
+        # After Ctrl-C or `cancel`, cancel the request even if it has just been
+        # granted. `RuntimeError` means that the client is closed and has already
+        # done so.
+        if not claim.has_ended:
+            with contextlib.suppress(RuntimeError):
+                Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
+        raise
 
 
 def _check_cancel(cancel: object) -> None:
