@@ -277,7 +277,7 @@ class ModelTest(cases.SignalCases, ActionCases):
         self.assertEqual(len(self.tickets("holders")), 1)
 
     def test_unusual_ids_and_variables_are_accepted(self) -> None:
-        for job_id in cases.UNUSUAL_IDS:
+        for job_id in *cases.UNUSUAL_IDS, "plan$(final).pdf":
             changes = Changes({"once": job_id}, variables={"INPUT_FILE": job_id})
             self.check_green(self.start("v1", changes))
             self.check_skipped(self.start("v1", changes))
@@ -314,6 +314,14 @@ class ModelTest(cases.SignalCases, ActionCases):
         self.check_red(run, KILLED)
         self.assertIn("v1 has cleaned up", self.events())
         wait_for("only the services", lambda: len(run.leftovers()) == 2)
+
+    def test_a_loss_kills_a_step_that_has_replaced_its_shell(self) -> None:
+        """Neither the environment nor the directory shows that the process belongs to the job."""
+        command = 'cp version $TMPDIR; cd $TMPDIR; exec env -i "TEST_RUN=$TEST_RUN" "$OLDPWD/deploy.sh"'
+        run = self.start_and_hold("v1", Changes(command=command))
+        self.force_unlock()
+        self.check_red(run, KILLED)
+        self.check_end()
 
     def test_a_killed_keeper_is_red(self) -> None:
         run = self.start_and_hold("v1")

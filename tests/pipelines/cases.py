@@ -12,12 +12,7 @@ GITHUB_PAGE = "docs/guides/github.md"
 GITLAB_PAGE = "docs/guides/gitlab.md"
 SEVERAL_JOBS_PAGE = "docs/guides/multi-job-deployments.md"
 # These only look like mistakes.
-UNUSUAL_IDS = [
-    "$100-invoice.pdf",
-    "photo-%F0%9F.jpg",
-    "Outer$Inner.class",
-    "plan$(final).pdf",
-]
+UNUSUAL_IDS = ["$100-invoice.pdf", "photo-%F0%9F.jpg", "Outer$Inner.class"]
 
 
 def command_of_page(start: str) -> str:

@@ -118,6 +118,11 @@ class BashModelTest(cases.SignalCases):
             self.check_green(self.start("v1", changes))
             self.check_skipped(self.start("v1", changes))
 
+    def test_any_key_and_job_id_can_be_literal(self) -> None:
+        inputs = {"key": "deploy/$(hostname)", "once": "day", "literal": "true"}
+        self.check_green(self.start("v1", Changes(inputs)))
+        self.check_skipped(self.start("v1", Changes(inputs)))
+
     def test_none_is_no_job_id(self) -> None:
         for _ in range(2):
             self.check_green(self.start("v1", Changes({"once": "none"})))
@@ -155,6 +160,7 @@ class BashModelTest(cases.SignalCases):
             ("once", "$(date +%F)", "LOCK_ONCE: .*before_script"),
             ("once", "`date +%F`", "LOCK_ONCE: .*before_script"),
             ("once", "day", "LOCK_ONCE: .*before_script"),
+            ("literal", "yes", "LOCK_LITERAL"),
             ("every", "day", "LOCK_EVERY: .*before_script"),
             ("sequence", "", "LOCK_SEQUENCE"),
             ("sequence", "-1", "LOCK_SEQUENCE"),

@@ -3379,6 +3379,15 @@ function findHold(client, key) {
   }
   return void 0;
 }
+function enclosingLocks(client) {
+  let holds = [];
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.client === client) {
+      holds = holds.concat(scope.holds.filter(({ users }) => users > 0));
+    }
+  }
+  return holds.map(({ lock }) => lock);
+}
 function enclosingKeys(client, scope) {
   if (scope.holds.length === 0 && !scope.outer) {
     return [];
@@ -3486,7 +3495,9 @@ var Lock = class {
   /** True if the client was closed while the lock was held. The signal reports this as a loss, but `unlock` does not. */
   isClosed = false;
   guards;
-  /** Set if the client was closed, but the lock stays held because it has guards. Only the signal reports this error. */
+  /** True while any callback, including that of `withLock`, runs under the lock. `close` does not release it then. */
+  isUsed = false;
+  /** Set if the client was closed, but the lock stays held for its callbacks. */
   closeNotice;
   /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
   nearEnd;
@@ -3568,7 +3579,7 @@ var Lock = class {
   }
   /** How long the lock is guaranteed to remain held without another renewal. */
   get validForMs() {
-    if (this.state !== "held" || this.ticket.phase !== "held") {
+    if (this.state !== "held" || this.ticket.phase !== "held" || this.closeLoss) {
       return 0;
     }
     return Math.max(0, this.ticket.heldUntil - clock());
@@ -3757,20 +3768,22 @@ var Lock = class {
   /** @internal */
   removeGuard(guard) {
     this.guards?.delete(guard);
-    if (this.closeNotice) {
-      this.onClientClosed();
-    }
+  }
+  /** @internal Call this before the first callback under the lock starts. */
+  onUsed() {
+    this.isUsed = true;
   }
   /** @internal Call this when the last callback under the lock exits. A lock given up within its margin can then be unlocked. */
   onUnused() {
+    this.isUsed = false;
     if (this.loss) {
       this.connection.session.onWorkEnded(this.ticket);
       this.connection.wake();
     }
   }
-  /** @internal Like `leave`, except that a lock with guards stays held and only its signal is aborted. */
+  /** @internal Like `leave`, except that a lock with callbacks stays held and only its signal is aborted. */
   onClientClosed() {
-    if (this.state === "held" && this.guards?.size) {
+    if (this.state === "held" && this.isUsed) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
         `the client was closed while holding lock ${this.key}; the callback should return`
@@ -3810,15 +3823,23 @@ var Lock = class {
     }
     const text2 = `lock ${this.key} is no longer held`;
     if (this.state === "held") {
-      throw this.withStall(new LockLost(this.ticket.expiryReason, text2));
+      throw this.closeLoss ?? this.withStall(new LockLost(this.ticket.expiryReason, text2));
     }
     throw this.loss ?? new LockLost("EXPIRED", text2);
   }
-  /** @internal Throws `LockLost` if closing the client released the lock, which `unlock` does not report. */
+  /** @internal Throws `LockLost` if the client was closed while the lock was held, which `unlock` does not report. */
   checkNotClosed() {
     if (this.isClosed) {
       throw this.loss;
     }
+    if (this.closeLoss) {
+      throw this.closeLoss;
+    }
+  }
+  /** `withLock` callbacks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
+  get closeLoss() {
+    const isReported = this.state === "held" && !this.guards?.size;
+    return isReported ? this.closeNotice : void 0;
   }
   /** @internal Makes the unlock report a failure, regardless of the outcome that a re-entry passes. */
   failJob() {
@@ -4143,6 +4164,7 @@ var Hold = class {
     this.mode = message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode;
     this.permits = message2.permits;
     this.capacity = message2.capacity;
+    lock.onUsed();
   }
   lock;
   /** The number of callbacks running under the lock. The last one to exit releases it. */
@@ -5071,6 +5093,7 @@ var Cancellation = class {
   /** Called on every cancellation, always with the first cause. Each stage of the call installs its own handler. */
   onCause;
   unsubscribes = [];
+  disposal;
   onDisposed;
   constructor(signal) {
     if (signal) {
@@ -5089,11 +5112,12 @@ var Cancellation = class {
       throw this.cause.error;
     }
   }
-  /** Resolves when the call has finished. It supports a single waiter, because only `close` needs it. */
+  /** Resolves when the call has finished. */
   disposed() {
-    return new Promise((resolve3) => {
+    this.disposal ??= new Promise((resolve3) => {
       this.onDisposed = resolve3;
     });
+    return this.disposal;
   }
   /** Unsubscribes from the signals and resolves `disposed`. Call this when the call has finished. */
   dispose() {
@@ -5225,6 +5249,8 @@ var Dispatcher = class {
   /** The `run`, `runMany` and `lead` calls in progress. */
   running = /* @__PURE__ */ new Set();
   closing;
+  /** The locks of the callbacks that have called `close`. */
+  locksInClose = /* @__PURE__ */ new Set();
   /** Validates and copies the options of a `run`, `runMany` or `lead` call. */
   plan(keys, options, work) {
     const now = clock();
@@ -5322,12 +5348,7 @@ var Dispatcher = class {
   }
   close() {
     this.closing ??= Promise.resolve().then(async () => {
-      const connections = this.partitions.all.flatMap(
-        (partition) => partition.connections
-      );
-      const emptied = connections.map((connection) => connection.emptied());
-      const ended = [...this.running].map((call) => call.disposed());
-      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
+      await endsWithin(this.drained(), LEAVE_MS);
       this.owner.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
@@ -5340,7 +5361,18 @@ var Dispatcher = class {
       cancellation.onClientClosed();
     }
     this.owner.locks.forEach((lock) => lock.onClientClosed());
-    return this.closing;
+    const own = enclosingLocks(this);
+    if (own.length === 0) {
+      return this.closing;
+    }
+    own.forEach((lock) => this.locksInClose.add(lock));
+    return Promise.race([this.closing, this.drained(this.locksInClose)]);
+  }
+  /** Waits until the `run`, `runMany` and `lead` calls have settled, and all locks but the `ignored` ones are released. */
+  async drained(ignored) {
+    const emptied = this.partitions.all.flatMap((partition) => partition.connections).map((connection) => connection.emptied(ignored));
+    const ended = [...this.running].map((call) => call.disposed());
+    await Promise.all([...emptied, ...ended]);
   }
   /** Follows a `WRONG_PARTITION` redirect, so that the caller can retry. Throws if there is no redirect that the client may follow. */
   async follow(key, from, error, hops, signal) {
@@ -5714,7 +5746,7 @@ var Connection = class {
   postponed = [];
   /** The requests whose denials were held back. `tokenFunction` may return a new token every time, so each request gets only one retry. */
   denied = /* @__PURE__ */ new WeakSet();
-  onEmpty = [];
+  onEmpty = /* @__PURE__ */ new Map();
   /**
    * Schedules a flush. Call it after each call to the session. Calls that the application makes before it yields are batched into one
    * message.
@@ -5729,10 +5761,10 @@ var Connection = class {
   sendNow(method, request2) {
     this.stream?.transport.sendNow(method, this.stream.headers, request2);
   }
-  /** Waits until the session has no requests, locks or pending unlocks. */
-  emptied() {
+  /** Waits until the session has no requests, locks or pending unlocks, other than those of `ignored`. */
+  emptied(ignored = /* @__PURE__ */ new Set()) {
     this.wake();
-    return new Promise((resolve3) => this.onEmpty.push(resolve3));
+    return new Promise((resolve3) => this.onEmpty.set(resolve3, ignored));
   }
   close() {
     this.session.close();
@@ -5787,8 +5819,9 @@ var Connection = class {
       }
       notifications.forEach(notify);
     }
-    if (this.onEmpty.length > 0 && this.session.isEmpty) {
-      for (const resolve3 of this.onEmpty.splice(0)) {
+    for (const [resolve3, ignored] of this.onEmpty) {
+      if (this.session.hasOnly(ignored)) {
+        this.onEmpty.delete(resolve3);
         resolve3();
       }
     }
@@ -6272,6 +6305,15 @@ var Session = class {
   /** True if the session is waiting for a response that a healthy server would send promptly. */
   get isAwaiting() {
     return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== void 0;
+  }
+  /** Returns true if all remaining tickets belong to these observers. */
+  hasOnly(observers) {
+    for (const { observer } of this.tickets) {
+      if (!observers.has(observer)) {
+        return false;
+      }
+    }
+    return true;
   }
   /** Returns true if a chain of `length` requests, with a total size of `bytes`, fits into both the session's limits and one message. */
   fitsChain(length, bytes2) {
@@ -7224,7 +7266,9 @@ var Client = class {
     const { lock } = hold2;
     let result;
     try {
+      lock.checkNotClosed();
       result = await inScope(scope, () => work(lock));
+      lock.checkNotClosed();
     } catch (error) {
       await hold2.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
       throw error;
@@ -7234,7 +7278,6 @@ var Client = class {
       release2 = release2.catch(ignoreUnavailable);
     }
     await release2;
-    lock.checkNotClosed();
     return result;
   }
   /** Returns the key's current holders and its first 100 waiters. */
@@ -7291,8 +7334,9 @@ var Client = class {
   /**
    * Shuts down the client: releases its locks and closes its connections. Waits at most 5 s.
    *
-   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany` or `lead` callback is released
-   * only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it expire.
+   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany`, `lead` or `withLock` callback
+   * is released only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it
+   * expire. A `close` inside a `withLock` callback does not wait for that callback.
    */
   close() {
     return this[DISPATCHER].close();
@@ -7520,6 +7564,7 @@ import { dirname, isAbsolute, resolve as resolve2 } from "node:path";
 
 // src/processes.ts
 import { readdirSync, readFileSync as readFileSync3, readlinkSync } from "node:fs";
+var GITHUB_RUNNER = "Runner.Worker";
 function isAlive({ pid, startTicks }) {
   return statusOf(pid)?.startTicks === startTicks;
 }
@@ -7625,13 +7670,16 @@ var GRACE_MS = 1e4;
 var POLL_MS = 50;
 var BACKGROUND_MASKS = [1, 6];
 function isStep(status, steps) {
-  const { pid, parent } = status;
+  const { pid, parent, startTicks } = status;
   if (parent !== steps.parent) {
     return false;
   }
   const command = argumentsOf(pid).join(" ");
   if (command === "" || command === argumentsOf(parent).join(" ")) {
     return false;
+  }
+  if (statusOf(parent)?.name === GITHUB_RUNNER) {
+    return startTicks > steps.startTicks;
   }
   return lockIdsOf(pid).includes(steps.lockId) || mayHaveLostMark(status, steps);
 }
@@ -7725,13 +7773,14 @@ var Interruption = class {
   }
   /** Returns false if a step that needs the lock can still start. */
   async tryKillStep() {
-    const step = allProcesses().find((it) => isStep(it, this.steps));
+    const running = allProcesses().filter((it) => isStep(it, this.steps));
     if (this.hasKilledStep) {
       return true;
     }
-    if (!step) {
-      return false;
-    }
+    const results = await Promise.all(running.map((it) => this.tryKill(it)));
+    return results.includes(true);
+  }
+  async tryKill(step) {
     if (!await suspend(step)) {
       return false;
     }
@@ -7788,7 +7837,9 @@ var Interruption = class {
   }
 };
 async function suspend({ pid }) {
-  send(pid, "SIGSTOP");
+  if (!send(pid, "SIGSTOP")) {
+    return false;
+  }
   const deadline = performance.now() + SUSPEND_MS;
   let status = statusOf(pid);
   while (status && !status.isSuspended && performance.now() < deadline) {

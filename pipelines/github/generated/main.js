@@ -380,7 +380,8 @@ function askGit(...command) {
 
 // src/processes.ts
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
-var RUNNERS = ["Runner.Worker", "act"];
+var GITHUB_RUNNER = "Runner.Worker";
+var RUNNERS = [GITHUB_RUNNER, "act"];
 function findRunner() {
   return ancestry().find(({ name }) => RUNNERS.includes(name));
 }

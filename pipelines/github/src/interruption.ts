@@ -61,14 +61,16 @@ export class Interruption {
 
   /** Returns false if a step that needs the lock can still start. */
   private async tryKillStep(): Promise<boolean> {
-    const step = allProcesses().find((it) => isStep(it, this.steps));
+    const running = allProcesses().filter((it) => isStep(it, this.steps));
     // Order: check after the search. Otherwise, it could find the `failure()` step that follows another keeper's kill.
     if (this.hasKilledStep) {
       return true;
     }
-    if (!step) {
-      return false;
-    }
+    const results = await Promise.all(running.map((it) => this.tryKill(it)));
+    return results.includes(true);
+  }
+
+  private async tryKill(step: Status): Promise<boolean> {
     if (!(await suspend(step))) {
       return false;
     }
@@ -140,9 +142,11 @@ export class Interruption {
   }
 }
 
-/** Suspends a process. Returns false if it has exited first, in which case its step may have passed. */
+/** Suspends a process. Returns false if it has exited first or belongs to another user, so that its step can pass. */
 async function suspend({ pid }: Status): Promise<boolean> {
-  send(pid, "SIGSTOP");
+  if (!send(pid, "SIGSTOP")) {
+    return false;
+  }
   const deadline = performance.now() + SUSPEND_MS;
   let status = statusOf(pid);
   while (status && !status.isSuspended && performance.now() < deadline) {

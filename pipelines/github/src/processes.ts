@@ -2,8 +2,9 @@
 
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 
+export const GITHUB_RUNNER = "Runner.Worker";
 /** The names of the processes that run a whole job. */
-const RUNNERS = ["Runner.Worker", "act"];
+const RUNNERS = [GITHUB_RUNNER, "act"];
 
 export interface ProcessId {
   pid: number;

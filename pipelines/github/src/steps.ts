@@ -11,6 +11,7 @@ import {
   allProcesses,
   ancestry,
   argumentsOf,
+  GITHUB_RUNNER,
   pathOf,
   send,
   statusOf,
@@ -80,7 +81,7 @@ export function describeSteps(lockId: string): Steps | undefined {
 
 /** Returns true for the process that the runner has started for a step under the lock. That is usually a shell. */
 export function isStep(status: Status, steps: Steps): boolean {
-  const { pid, parent } = status;
+  const { pid, parent, startTicks } = status;
   if (parent !== steps.parent) {
     return false;
   }
@@ -88,6 +89,10 @@ export function isStep(status: Status, steps: Steps): boolean {
   const command = argumentsOf(pid).join(" ");
   if (command === "" || command === argumentsOf(parent).join(" ")) {
     return false;
+  }
+  // GitHub's runner has a process for each job, whose children need no marker. Other runners share theirs.
+  if (statusOf(parent)?.name === GITHUB_RUNNER) {
+    return startTicks > steps.startTicks;
   }
   return (
     lockIdsOf(pid).includes(steps.lockId) || mayHaveLostMark(status, steps)
