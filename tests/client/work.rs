@@ -11,7 +11,7 @@ use test_support::cli_server::ServerProcess;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve, wait_for_lock};
 use test_support::wait::{wait_until, wait_until_async};
-use ticketlock_client::{Client, Error, OnDisconnect, Outcome, OutcomeStatus, RunError, SplitErrors as _};
+use ticketlock_client::{Client, Error, LostReason, OnDisconnect, Outcome, OutcomeStatus, RunError, SplitErrors as _};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -285,4 +285,54 @@ async fn a_cancelled_job_still_succeeds_by_its_token() {
 
     let skipped = client.lock("k").once("today").await.expect_err("done");
     assert_eq!(skipped.reason(), "ALREADY_DONE");
+}
+
+#[test]
+fn close_waits_until_a_with_lock_callback_yields() {
+    let server = runtime_with(1);
+    let address = server.block_on(serve());
+    let [client, rival] = ["me", "rival"].map(|owner| server.block_on(connect(address, owner)));
+    let (begin, begun) = oneshot::channel();
+    let (end, ended) = std::sync::mpsc::channel();
+    let holder = client.clone();
+    let working = std::thread::spawn(move || {
+        let work = holder.with_lock(holder.lock("k"), async |guard| {
+            begin.send(()).expect("the test waits");
+            wait_until("the loss is reported", || !guard.is_held());
+            ended.recv().expect("the test waits");
+            pending::<()>().await;
+        });
+        runtime_with(1).block_on(work)
+    });
+    begun.blocking_recv().expect("the work begins");
+
+    server.block_on(async {
+        let closed = client.close(Duration::from_millis(300)).await;
+        assert!(matches!(closed, Err(Error::Closed)), "{closed:?}");
+        expect_held(&rival, "k").await;
+
+        end.send(()).expect("the work is blocked");
+        client.close(PATIENCE).await.expect("the work yields");
+        drop(rival.try_lock("k").await.expect("released"));
+    });
+    let result = working.join().expect("no panic");
+    assert!(matches!(result, Err(Error::Lost(LostReason::Closed))), "{result:?}");
+}
+
+#[tokio::test]
+async fn close_does_not_wait_for_a_suspended_with_lock_callback() {
+    let client = connect(serve().await, "me").await;
+    let (begin, begun) = oneshot::channel();
+    let mut work = Box::pin(client.with_lock(client.lock("k"), async |_| {
+        begin.send(()).expect("the test waits");
+        pending::<()>().await;
+    }));
+    tokio::select! {
+        biased;
+        _ = &mut work => unreachable!("the work never ends"),
+        _ = begun => {}
+    }
+
+    client.close(PATIENCE).await.expect("nothing is executing");
+    assert!(client.get("k").await.expect("a response").holders.is_empty());
 }

@@ -25,6 +25,7 @@ use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
 use crate::lock::{LockBuilder, TryLockBuilder};
 use crate::types::{LostReason, Outcome, Unlocked};
+use crate::work::borrowing::while_held;
 
 /// An async Ticketlock client. Clones are cheap and share one connection.
 #[derive(Clone)]
@@ -240,11 +241,12 @@ impl Client {
         guard.confirmed().await.map_err(Error::Lost)?;
 
         let mut enclosing = Enclosing::current();
-        enclosing.push(client, &guard);
+        enclosing.push(Arc::clone(&client), &guard);
+        let working = while_held(&guard, &client.closing, async { work(&guard).await });
         let done = tokio::select! {
             biased;
             reason = guard.lost() => return Err(Error::Lost(reason)),
-            done = AssertUnwindSafe(enclosing.around(work(&guard))).catch_unwind() => done,
+            done = AssertUnwindSafe(enclosing.around(working)).catch_unwind() => done,
         };
 
         let was_held = guard.is_held();
@@ -268,7 +270,8 @@ impl Client {
     /// [`LockState::Closed`](crate::LockState::Closed).
     ///
     /// Running [`Run`](crate::Run) callbacks are cancelled through their [`Stop`](crate::Stop) signal and awaited. Each
-    /// keeps its locks until it exits. A slow `tracing` subscriber gets up to a second for the client's last events.
+    /// keeps its locks until it exits. A [`with_lock`](Self::with_lock) callback keeps its lock until it next yields. A
+    /// slow `tracing` subscriber gets up to a second for the client's last events.
     ///
     /// # Errors
     /// [`Error::Closed`] if the server did not respond in time or a callback is still running. If the process then

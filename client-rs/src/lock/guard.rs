@@ -381,6 +381,10 @@ impl Guard {
         self.is_marked_finished.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_executing(&self, is_executing: bool) {
+        self.handle.set_executing(is_executing);
+    }
+
     pub(crate) fn is_marked_finished(&self) -> bool {
         self.is_marked_finished.load(Ordering::Relaxed)
     }

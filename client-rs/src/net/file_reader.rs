@@ -72,8 +72,8 @@ impl FileReader {
         self.log.write(move || {
             tracing::warn!(
                 %error,
-                "failed to start a thread to reload the {content}; rotated credentials are ignored until one can start. \
-                 Raise the process's thread or PID limit"
+                "failed to start a thread to reload the {content}; rotated credentials are ignored until one can \
+                 start. Raise the process's thread or PID limit"
             );
         });
     }

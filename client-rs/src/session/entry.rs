@@ -48,6 +48,8 @@ pub(super) struct LockEntry<C> {
     pub answer: Answer,
     pub intent: Intent,
     pub end_causes: EndCauses,
+    /// A `with_lock` callback is being polled, so closing the client must leave the unlock to it.
+    pub is_executing: bool,
     /// Set while the request is being retried after a failed commit, until the server queues or grants it.
     pub failed_commit: Option<Box<FailedCommit>>,
 }
@@ -223,6 +225,7 @@ impl<C> LockEntry<C> {
             answer: Answer::Awaited,
             intent: Intent::Keep,
             end_causes: EndCauses::default(),
+            is_executing: false,
             failed_commit: None,
         }
     }

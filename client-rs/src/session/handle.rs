@@ -90,6 +90,13 @@ impl LockHandle {
         });
     }
 
+    /// While this is true, closing the client reports the lock as lost, but does not release it.
+    pub(crate) fn set_executing(&self, is_executing: bool) {
+        if let Some(entry) = self.session.shared().state.locks.get_mut(&self.id) {
+            entry.is_executing = is_executing;
+        }
+    }
+
     /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
     pub(crate) fn unlock(&self, outcome: Outcome) -> bool {
         self.is_ended.store(true, Ordering::Relaxed);

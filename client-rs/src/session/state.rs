@@ -208,7 +208,9 @@ impl<C: LockObserver> SessionState<C> {
             if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
                 entry.report_error(Error::Closed);
-                self.unlock(id, Outcome::default(), unfinished(), now);
+                if !entry.is_executing {
+                    self.unlock(id, Outcome::default(), unfinished(), now);
+                }
             }
         }
     }

@@ -20,7 +20,7 @@ pub enum RunError<E, T = ()> {
     NotBegun(Error),
     /// The callback started, but may not have done all its work under the lock:
     ///
-    /// - The lock was lost before the callback finished, or the callback was cancelled because the lock was about to end.
+    /// - The lock was lost before the callback finished, or was about to end when the callback was cancelled.
     /// - The callback failed after being cancelled.
     /// - The callback of a `once` or `sequence` job returned after being cancelled, without calling
     ///   [`mark_finished`](crate::Guard::mark_finished).

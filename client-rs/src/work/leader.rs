@@ -23,9 +23,9 @@ const STABLE_TERM: Duration = Duration::from_secs(10);
 impl LockBuilder {
     /// Campaigns in a leader election, and runs the `work` callback each time this client becomes the leader.
     ///
-    /// The callback runs as in [`run`](Self::run). If the lock is lost or about to reach `max_hold`, or an operator runs
-    /// `ticketlock revoke`, the client cancels the callback, waits for it, logs its error and requeues. The call returns
-    /// when the callback exits for any other reason, or on a non-retryable error such as an invalid key.
+    /// The callback runs as in [`run`](Self::run). If the lock is lost or about to reach `max_hold`, or an operator
+    /// runs `ticketlock revoke`, the client cancels the callback, waits for it, logs its error and requeues. The call
+    /// returns when the callback exits for any other reason, or on a non-retryable error such as an invalid key.
     ///
     /// The call waits through outages of any length. To start during one, use
     /// [`connect_lazy`](crate::ClientBuilder::connect_lazy). If the callback takes other locks, it must handle errors

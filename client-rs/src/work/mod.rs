@@ -9,6 +9,7 @@
 //! [`run_timeout`] do so on the client's thread, so they also reach a callback that never awaits.
 
 pub(crate) mod attempt;
+pub(crate) mod borrowing;
 mod ending;
 pub(crate) mod error;
 mod leader;
