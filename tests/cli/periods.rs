@@ -14,6 +14,8 @@ use crate::running::assert_has;
 
 const BERLIN: &str = "Europe/Berlin";
 const NEW_YORK: &str = "America/New_York";
+/// Its hours start at half past in UTC.
+const KOLKATA: &str = "Asia/Kolkata";
 /// Its clocks change by half an hour.
 const LORD_HOWE: &str = "Australia/Lord_Howe";
 /// Its clocks skip the last hour of a day.
@@ -25,57 +27,57 @@ fn ids_follow_the_local_time() {
         (
             BERLIN,
             "2026-03-29T00:59Z",
-            "2026-03-29T01+01:00 2026-03-29 2026-W13 2026-03",
+            "2026-03-29T00+00:00 2026-03-29 2026-W13 2026-03",
         ),
         (
             BERLIN,
             "2026-03-29T01:00Z",
-            "2026-03-29T03+02:00 2026-03-29 2026-W13 2026-03",
+            "2026-03-29T01+00:00 2026-03-29 2026-W13 2026-03",
         ),
         (
             BERLIN,
             "2026-10-25T00:30Z",
-            "2026-10-25T02+02:00 2026-10-25 2026-W43 2026-10",
+            "2026-10-25T00+00:00 2026-10-25 2026-W43 2026-10",
         ),
         (
             BERLIN,
             "2026-10-25T01:30Z",
-            "2026-10-25T02+01:00 2026-10-25 2026-W43 2026-10",
+            "2026-10-25T01+00:00 2026-10-25 2026-W43 2026-10",
         ),
         (
             BERLIN,
             "2026-12-31T23:00Z",
-            "2027-01-01T00+01:00 2027-01-01 2026-W53 2027-01",
+            "2026-12-31T23+00:00 2027-01-01 2026-W53 2027-01",
         ),
         (
             NEW_YORK,
             "2026-03-08T07:00Z",
-            "2026-03-08T03-04:00 2026-03-08 2026-W10 2026-03",
+            "2026-03-08T07+00:00 2026-03-08 2026-W10 2026-03",
         ),
         (
             NEW_YORK,
             "2026-11-01T06:00Z",
-            "2026-11-01T01-05:00 2026-11-01 2026-W44 2026-11",
+            "2026-11-01T06+00:00 2026-11-01 2026-W44 2026-11",
         ),
         (
             NEW_YORK,
             "2026-01-01T04:59Z",
-            "2025-12-31T23-05:00 2025-12-31 2026-W01 2025-12",
+            "2026-01-01T04+00:00 2025-12-31 2026-W01 2025-12",
         ),
         (
             LORD_HOWE,
             "2026-04-04T15:00Z",
-            "2026-04-05T01+10:30 2026-04-05 2026-W14 2026-04",
+            "2026-04-04T14+00:00 2026-04-05 2026-W14 2026-04",
         ),
         (
             LORD_HOWE,
             "2026-10-03T15:30Z",
-            "2026-10-04T02+11:00 2026-10-04 2026-W40 2026-10",
+            "2026-10-03T15+00:00 2026-10-04 2026-W40 2026-10",
         ),
         (
             LORD_HOWE,
             "2026-12-31T13:00Z",
-            "2027-01-01T00+11:00 2027-01-01 2026-W53 2027-01",
+            "2026-12-31T13+00:00 2027-01-01 2026-W53 2027-01",
         ),
     ] {
         let time: Timestamp = time.parse().expect("a time");
@@ -87,14 +89,15 @@ fn ids_follow_the_local_time() {
 
 #[test]
 fn an_id_changes_exactly_when_its_period_ends_and_never_returns() {
-    for zone in [BERLIN, NEW_YORK, LORD_HOWE] {
+    for zone in [BERLIN, NEW_YORK, KOLKATA, LORD_HOWE] {
         let mut seen = BTreeSet::new();
         let mut before = date(2025, 12, 20).in_tz(zone).expect("a zone");
         while before.date() < date(2027, 1, 10) {
             let time = &before + SignedDuration::from_mins(30);
             let is_new_day = time.date() != before.date();
             for (period, begins) in [
-                (Period::Hour, time.minute() == 0 || time.offset() != before.offset()),
+                // A repeated half hour belongs to the hour that it repeats.
+                (Period::Hour, time.minute() == 0 || time.offset() > before.offset()),
                 (Period::Day, is_new_day),
                 (Period::Week, is_new_day && time.weekday() == Weekday::Monday),
                 (Period::Month, is_new_day && time.day() == 1),
@@ -107,6 +110,15 @@ fn an_id_changes_exactly_when_its_period_ends_and_never_returns() {
             }
             before = time;
         }
+    }
+}
+
+#[test]
+fn hosts_in_different_time_zones_agree_on_the_hour() {
+    let time: Timestamp = "2026-01-12T17:50Z".parse().expect("a time");
+    for zone in ["UTC", BERLIN, NEW_YORK, KOLKATA, "Asia/Kathmandu", "America/St_Johns"] {
+        let local = time.in_tz(zone).expect("a zone");
+        assert_eq!(id_of("hour", &local), "2026-01-12T17+00:00", "{zone}");
     }
 }
 
@@ -148,7 +160,7 @@ fn a_run_has_the_id_of_the_latest_start() {
         ("day@23:00", BERLIN, "2026-01-12T22:54+01", "2026-01-11"),
         ("day@23:00", BERLIN, "2026-01-12T22:55+01", "2026-01-12"),
         ("day@0:00", BERLIN, "2026-12-31T23:59+01", "2027-01-01"),
-        ("hour@:50", BERLIN, "2026-01-12T00:10+01", "2026-01-11T23+01:00"),
+        ("hour@:50", BERLIN, "2026-01-12T00:10+01", "2026-01-11T22+00:00"),
         ("week@sun", BERLIN, "2027-01-04T09:00+01", "2026-W53"),
         ("week@Sunday@23:00", BERLIN, "2027-01-03T22:00+01", "2026-W52"),
         ("month@15@23:00", BERLIN, "2026-01-15T22:00+01", "2025-12"),
@@ -161,7 +173,7 @@ fn a_run_has_the_id_of_the_latest_start() {
         // They show it twice.
         ("day@02:30", BERLIN, "2026-10-25T02:30+02", "2026-10-25"),
         ("day@02:30", BERLIN, "2026-10-25T02:10+01", "2026-10-25"),
-        ("hour@:30", BERLIN, "2026-10-25T02:10+01", "2026-10-25T02+02:00"),
+        ("hour@:30", BERLIN, "2026-10-25T02:10+01", "2026-10-25T00+00:00"),
     ] {
         let time: Timestamp = time.parse().expect("a time");
         let local = time.in_tz(zone).expect("a zone");

@@ -142,8 +142,9 @@ pub struct LockArgs {
     /// `week@sun@23:00` or `month@15`. The period then starts 5 minutes before that time. Otherwise, periods follow the
     /// calendar, and weeks start on Monday.
     ///
-    /// This is equivalent to `--once` with an ID derived from the period's local start time: 2030-12-24T18+01:00,
-    /// 2030-12-24, 2030-W52 or 2030-12. The time zone comes from TZ, then from the host, and defaults to UTC.
+    /// This is equivalent to `--once` with an ID derived from the period's start: 2030-12-24, 2030-W52 or 2030-12 in
+    /// local time, and 2030-12-24T17+00:00 in UTC for `hour`. The time zone comes from TZ, then from the host, and
+    /// defaults to UTC.
     ///
     /// If daylight saving time skips the scheduled time, the period starts when the clocks change. If the time occurs
     /// twice, the first occurrence counts, except that `hour` treats the repeated hour as a new period. A month without

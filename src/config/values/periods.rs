@@ -20,8 +20,8 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// The periods of `lock --every`, and their ids. Hosts with different releases must agree on these, so they never
-/// change.
+/// The periods of `lock --every`, and their ids. Changing an id makes a job run again, and twice per period while
+/// hosts have different releases.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Period {
@@ -36,8 +36,12 @@ impl Period {
     #[must_use]
     pub fn id_at(self, time: &Zoned) -> String {
         let format = match self {
-            // The UTC offset distinguishes the hour that occurs twice when daylight saving time ends.
-            Self::Hour => "%FT%H%:z",
+            // The start of the local hour in UTC, which is the same in all time zones, and also distinguishes the hour
+            // that occurs twice when daylight saving time ends.
+            Self::Hour => {
+                let start = time.saturating_sub(SignedDuration::from_mins(time.minute().into()));
+                return start.timestamp().strftime("%FT%H+00:00").to_string();
+            }
             Self::Day => "%F",
             // A week that spans the turn of the year belongs to only one of the years (ISO 8601).
             Self::Week => "%G-W%V",
