@@ -10,6 +10,7 @@ mod completions;
 mod exit;
 mod invitation;
 mod lock;
+mod lookalikes;
 mod output;
 mod permissions;
 mod read;
@@ -47,8 +48,7 @@ pub fn main() -> ExitCode {
     }
     completions::handle_completion_request();
 
-    let words: Vec<_> = std::env::args_os().collect();
-    let (args, mut settings) = match Settings::read(words.clone()) {
+    let (args, mut settings) = match Settings::read(std::env::args_os().collect()) {
         Ok(read) => read,
         Err(error) => {
             // clap also returns the output of --help and --version as an error. That output belongs on stdout.
@@ -67,9 +67,6 @@ pub fn main() -> ExitCode {
         }
     };
 
-    if let Command::Lock(args) = &args.command {
-        settings.warnings.extend(lock::mistakes::warnings(args, &words));
-    }
     if let Command::Serve(args) = &args.command {
         let warnings = settings::image_addresses::warnings(args, &settings);
         settings.warnings.extend(warnings);

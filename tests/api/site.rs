@@ -50,6 +50,8 @@ impl Site {
     }
 
     fn start_in(folder: TempDir, settings: &str) -> Self {
+        // The server rejects an empty file.
+        let settings = format!("{settings}\n# End of the settings.");
         fs::write(folder.path().join("settings.toml"), settings).expect("written");
         let process = serve(&folder);
         Self { process, folder }

@@ -25,9 +25,8 @@ fn a_freeze_names_its_keys_and_likely_mistakes() {
     check(&server, "lock deploy/webhooks true", 0);
     for (prefix, cause) in [
         ("Deploy/", "case-sensitive"),
-        ("deploy/a,deploy/b", "Commas"),
-        ("deploy/ web", "Spaces"),
-        ("deploy/*/prod", "Wildcards"),
+        ("deploy/a deploy/b", "Spaces"),
+        ("deploy/web?", "Wildcards"),
     ] {
         assert_has(&freeze(&server, prefix), &["0 known keys", "warning", cause]);
     }

@@ -69,7 +69,7 @@ fn the_wrong_subcommand_names_the_right_one() {
         ("extend detached --token 1 --ttl 1h", 64, "renew"),
         ("extend detached --for 1h --reason r", 75, "renew"),
         ("hold --all --for 1h --reason r", 64, "freeze"),
-        ("hold deploy/ --for 1h --reason r", 0, "freeze"),
+        ("hold deploy/ --for 1h --reason r", 64, "freeze"),
         ("freeze manual", 64, "hold"),
         ("freeze -h", 0, "hold"),
         ("thaw manual", 75, "release"),

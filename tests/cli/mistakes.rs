@@ -1,13 +1,15 @@
-//! Goal: `ticketlock lock` runs what a shell would run, and warns about a probable mistake without refusing it.
+//! Goal: `ticketlock lock` runs what a shell would run. The CLI rejects a probable mistake that would make a command
+//! ineffective, and every legal key and job ID remains usable.
 
 #![expect(clippy::expect_used, reason = "tests")]
 
 use std::process::{Command, Output};
 
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::serve_command;
 
 use crate::jobs::check;
-use crate::running::Running;
+use crate::running::{Running, assert_has, paste};
 
 fn messages(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -48,12 +50,15 @@ fn a_script_with_crlf_is_not_called_missing() {
 }
 
 #[test]
-fn a_missing_key_gets_a_warning() {
+fn a_missing_key_is_rejected() {
     let server = ServerProcess::start();
-    for key in ["sh", "/bin/sh"] {
-        let output = server.run(&["lock", "--wait", "1m", "--", key, "printenv", "TICKETLOCK_KEY"]);
-        assert_eq!(output.stdout, format!("{key}\n").as_bytes());
-        assert!(messages(&output).contains("warning: there is no key"), "{output:?}");
+    for key in ["sh", "/bin/sh", "exec"] {
+        let message = check(&server, &format!("lock --wait 1m -- {key} echo $ran"), 64);
+        assert_has(&message, &["there is no key before --", "--literal"]);
+        assert!(!message.contains("$ran"), "{message}");
+
+        let line = format!("lock --literal -- {key} printenv TICKETLOCK_KEY");
+        assert_eq!(check(&server, &line, 0), format!("{key}\n"));
     }
 
     for line in [
@@ -70,28 +75,117 @@ fn a_missing_key_gets_a_warning() {
 }
 
 #[test]
-fn an_id_that_no_shell_has_expanded_gets_a_warning() {
+fn an_id_that_would_never_change_is_rejected() {
     let server = ServerProcess::start();
-    let run = |id: &str| server.run(&["lock", "k", "--once", id, "--", "echo", "ran"]);
-    for id in ["$(date)", "report-%F", "`date`", "$TODAY"] {
-        for expected in ["ran\n", ""] {
-            let output = run(id);
-            assert_eq!(exit_code(&output), 0);
-            assert_eq!(output.stdout, expected.as_bytes());
-            assert!(messages(&output).contains("warning: --once"), "{output:?}");
-        }
-    }
+    let templates = [
+        "$(date +%F)",
+        "`date`",
+        "${DAY}",
+        "$TODAY",
+        "$today",
+        "report-$DATE.csv",
+        "{{ ds }}",
+    ];
+    let formats = ["report-%F", "%Y%m%d", "date +%s", "%FT%H"];
+    let periods = ["day", "Week", "day@23:00", "daily"];
+    for id in [&templates[..], &formats, &periods].concat() {
+        let output = server.run(&["lock", "k", "--once", id, "--", "echo", "ran"]);
+        assert_eq!((exit_code(&output), &*output.stdout), (64, &[][..]), "{id}");
+        assert_has(&messages(&output), &["--once", "--every", "--literal"]);
 
-    for id in ["2030-12-24", "fix%2Flogin", "50%"] {
-        assert_eq!(messages(&run(id)), "");
+        for expected in ["ran\n", ""] {
+            let output = server.run(&["lock", "k", "--once", id, "--literal", "--", "echo", "ran"]);
+            assert_eq!((exit_code(&output), &*output.stdout), (0, expected.as_bytes()), "{id}");
+        }
+        let forgotten = server.run(&["forget", "k", "--once", id, "--reason=r"]);
+        assert_eq!(exit_code(&forgotten), 0, "{forgotten:?}");
     }
 }
 
 #[test]
-fn a_period_as_an_id_gets_a_warning() {
+fn a_file_name_is_not_mistaken_for_a_template() {
     let server = ServerProcess::start();
-    assert!(check(&server, "lock k --once week true", 0).contains("use --every week"));
-    assert_eq!(check(&server, "lock k --once week-52 true", 0), "");
+    for id in [
+        "$100-invoice.pdf",
+        "photo-%F0%9F.jpg",
+        "%d0%9f.txt",
+        "~$draft.docx",
+        "Outer$Inner.class",
+        "US$5",
+        "it`s",
+        "100%done",
+        "50%",
+        "fix%2Flogin",
+        "week-52",
+        "today",
+    ] {
+        assert_eq!(check(&server, &format!("lock k --once {id} echo ran"), 0), "ran\n");
+    }
+}
+
+#[test]
+fn a_pattern_or_list_is_rejected_unless_it_is_meant_literally() {
+    let server = ServerProcess::start();
+    let block = "--for=1h --reason=r";
+    for (line, problem) in [
+        (format!("freeze eu/,us/ {block}"), "lists"),
+        (format!("freeze web,db {block}"), "lists"),
+        (format!("freeze eu/*/prod {block}"), "wildcards"),
+        (format!("freeze ${{ENV}}/ {block}"), "unexpanded"),
+        (format!("freeze --key eu/ {block}"), "omit --key"),
+        (format!("hold stage/ {block}"), "ticketlock freeze"),
+        (format!("hold stage/* {block}"), "ticketlock freeze"),
+        (format!("hold a,b {block}"), "lists"),
+        ("wait other/*".to_owned(), "exactly this name"),
+        ("ls team/*".to_owned(), "wildcards"),
+        ("freezes team/*".to_owned(), "wildcards"),
+        ("pool ls team/*".to_owned(), "wildcards"),
+        ("history --prefix team/*".to_owned(), "wildcards"),
+    ] {
+        assert_has(&check(&server, &line, 64), &[problem, "--literal"]);
+        check(&server, &format!("{line} --literal"), 0);
+    }
+    for line in [
+        "watch team/*",
+        "move team/* other --store memory:",
+        "partitions --store memory: --recreate team/*=other",
+        "serve --check-config --permanent-prefixes */leader",
+    ] {
+        let status = if line.starts_with("serve") { 78 } else { 64 };
+        assert_has(&check(&server, line, status), &["prefix", "*"]);
+    }
+
+    check(&server, "lock stage/ --no-wait true", 75);
+    check(&server, "lock eu/,us/web --no-wait true", 75);
+    assert_has(&check(&server, "ls stage/* --literal", 0), &["stage/*"]);
+    check(&server, &format!("freeze cn=ann,dc=example/ {block}"), 0);
+
+    // Undoing needs no option, and a suggested command includes it.
+    paste(&server, &check(&server, "thaw eu/,us/", 0), "freeze");
+    paste(&server, &check(&server, "thaw --key eu/", 0), "freeze");
+    paste(
+        &server,
+        &check(&server, "release stage/ --reason=r --owner=bob", 0),
+        "hold",
+    );
+}
+
+#[test]
+fn the_server_rejects_an_empty_configuration_file() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = format!("{}/settings.toml", folder.path().display());
+    let check_config = |path: &str| {
+        let mut command = serve_command(&["--store=memory:", "--check-config", "--config", path]);
+        command.output().expect("it runs")
+    };
+
+    for (text, status) in [("", 78), (" \n", 78), ("# The defaults.\n", 0)] {
+        std::fs::write(&path, text).expect("written");
+        let output = check_config(&path);
+        assert_eq!(exit_code(&output), status, "{output:?}");
+        assert_eq!(messages(&output).contains("file is empty"), status != 0, "{output:?}");
+    }
+    assert_eq!(exit_code(&check_config("/dev/null")), 0);
 }
 
 #[test]

@@ -286,7 +286,7 @@ fn mistakes_are_named() {
         ("freeze deploy/* --for 1h --reason x", 64, "wildcards are not supported"),
         ("freeze  --for 1h --reason x", 64, "--all"),
         ("freeze deploy/ --for 31d --reason x", 64, "duration"),
-        ("hold deploy/* --for 1h --reason x", 0, "ticketlock freeze deploy/ "),
+        ("hold deploy/* --for 1h --reason x", 64, "ticketlock freeze PREFIX"),
     ] {
         let output = check(&server, line, status);
         assert!(output.contains(text), "{line}: {output}");

@@ -13,6 +13,7 @@ use super::action::{as_operator, print_result};
 use super::{followers, freeze_report};
 use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::local_time::{local_text, now, parse_time};
 use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
@@ -114,6 +115,8 @@ pub struct FreezeArgs {
     /// Fail instead of replacing a freeze of the same keys that has a different operator or reason.
     #[arg(long)]
     no_replace: bool,
+    #[command(flatten)]
+    literal: LiteralArg,
     /// Reason, shown to waiting clients and recorded in the audit log.
     #[arg(long)]
     reason: String,
@@ -144,6 +147,8 @@ pub struct FreezesArgs {
     /// List only freezes that overlap this key prefix. Default: all freezes.
     #[arg(default_value = "", add = ArgValueCompleter::new(complete_keys))]
     prefix: String,
+    #[command(flatten)]
+    literal: LiteralArg,
     /// Output format.
     #[arg(short, long, default_value = "table")]
     output: Format,
@@ -153,6 +158,13 @@ pub struct FreezesArgs {
 
 pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
+    match &scope {
+        FreezeScope::Key(key) => args
+            .literal
+            .check_key(key, "To freeze all keys with a prefix, omit --key and any *")?,
+        prefix => args.literal.check_prefix(prefix.text())?,
+    }
+
     let frozen = as_operator(&args.connection, async |client| {
         let duration = args.end.time_left();
         if args.at_least {
@@ -284,6 +296,7 @@ fn warn_about_other_partitions(scope: Option<PartitionScope>, state: &str) -> Ve
 }
 
 pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
+    args.literal.check_prefix(&args.prefix)?;
     let (freezes, scope) = connect_without_owner(&args.server).await?.freezes(&args.prefix).await?;
     print_scope(scope.as_ref());
 

@@ -1,7 +1,7 @@
 //! Tells the operator what a new freeze has done, and warns if that is probably not what was meant.
 
 use serde_json::{Value, json};
-use ticketlock_client::{FreezeScope, Frozen, FrozenKeys, NestedWait};
+use ticketlock_client::{Frozen, FrozenKeys, NestedWait};
 
 use crate::cli::args::local_time::local_text;
 use crate::cli::output::jobs::StalledJob;
@@ -39,11 +39,6 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
         } else {
             format!("replaced an existing freeze of the same keys without shortening it: {earlier}")
         });
-    }
-    if matches!(scope, FreezeScope::Key(key) if key.ends_with(['/', '*'])) {
-        let warning = "warning: this freezes only the key with this exact name; to freeze the keys under it, omit --key and any \
-             *";
-        notes.push(warning.to_owned());
     }
     if let Some(covered) = &frozen.covered {
         notes.extend(notes_about_keys(scope.text(), covered));
@@ -94,10 +89,8 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
 /// Returns the note for a freeze that matches no known key. That is normal, because the server forgets an idle key
 /// unless it has recorded runs or a pool, so only a suspicious prefix gets a warning.
 fn note_without_known_keys(prefix: &str) -> String {
-    let mistake = if prefix.contains(['*', '?']) {
+    let mistake = if prefix.contains('?') {
         "Wildcards are not supported; specify a key prefix, such as deploy/"
-    } else if prefix.contains(',') {
-        "Commas do not separate prefixes; run the command once per prefix"
     } else if prefix.contains(char::is_whitespace) {
         "Spaces are part of the prefix; remove them, or run the command once per prefix"
     } else if prefix.contains(char::is_uppercase) {

@@ -13,10 +13,11 @@ use super::action::{as_operator, print_result};
 use super::pool::NO_POOL;
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::mix_ups::counterpart;
 use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{Format, commands, print_message, printable, shell_word, shown_key, time_text, with_field};
+use crate::cli::output::{Format, commands, print_message, printable, shown_key, time_text, with_field};
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
@@ -54,6 +55,8 @@ pub struct HoldArgs {
     #[arg(long, value_parser = parse_permits)]
     permits: Option<u32>,
     #[command(flatten)]
+    literal: LiteralArg,
+    #[command(flatten)]
     pub manual: ManualArgs,
 }
 
@@ -84,7 +87,12 @@ pub struct ReleaseArgs {
 pub async fn hold(args: HoldArgs) -> anyhow::Result<ExitCode> {
     match args.permits {
         Some(permits) => reserve(&args.manual, permits, args.duration).await,
-        None => hold_whole_key(&args.manual, args.duration).await,
+        None => {
+            let for_prefix =
+                "To block all keys with a prefix, run: ticketlock freeze PREFIX --for DURATION --reason REASON";
+            args.literal.check_key(&args.manual.key, for_prefix)?;
+            hold_whole_key(&args.manual, args.duration).await
+        }
     }
 }
 
@@ -100,13 +108,6 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
     })
     .await?;
 
-    if key.ends_with(['/', '*']) {
-        print_message(&format!(
-            "warning: this holds only the key with this exact name, not the keys under it. To block those keys, run: \
-             ticketlock freeze {} --at-least --for DURATION --reason REASON",
-            shell_word(key.trim_end_matches('*'))
-        ));
-    }
     if hold.has_pool {
         print_message(&format!(
             "warning: this hold covers the whole pool, so no new job can get a member. To reserve a single member, \

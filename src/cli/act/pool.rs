@@ -10,6 +10,7 @@ use ticketlock_client::{Availability, Holder, Pool, PoolMember, PoolSize};
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::literal::LiteralArg;
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::json::{freeze_json, holder_json};
@@ -68,6 +69,8 @@ enum PoolAction {
         /// Filter by key prefix. Default: all pools.
         #[arg(default_value = "")]
         prefix: String,
+        #[command(flatten)]
+        literal: LiteralArg,
     },
     /// Show a pool's members and their holders.
     Show {
@@ -136,7 +139,10 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
             .await?;
             print_result(output, &pool.key, &summary(&pool), &pool_json(&pool), 0)
         }
-        PoolAction::Ls { prefix } => list(&connection, &prefix, output).await,
+        PoolAction::Ls { prefix, literal } => {
+            literal.check_prefix(&prefix)?;
+            list(&connection, &prefix, output).await
+        }
         PoolAction::Show { key } => show(&connection, &key, output).await,
         PoolAction::TakeOut(args) => set_member(&connection, &args, MemberChange::TakeOut, output).await,
         PoolAction::PutBack(args) => set_member(&connection, &args, MemberChange::PutBack, output).await,

@@ -43,7 +43,7 @@ pub fn complete_keys(word: &OsStr) -> Vec<CompletionCandidate> {
 fn run_ls(prefix: &OsStr) -> anyhow::Result<Vec<u8>> {
     let mut command = Command::new(std::env::current_exe()?);
     command
-        .args(["ls", "--output=json", "--"])
+        .args(["ls", "--output=json", "--literal", "--"])
         .arg(prefix)
         .kill_on_drop(true);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

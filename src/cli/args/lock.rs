@@ -13,6 +13,7 @@ use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconne
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::job_id::{complete_periods, parse_every, parse_once};
 use crate::cli::args::key_completion::complete_keys;
+use crate::cli::args::literal::LiteralArg;
 use crate::cli::exit;
 use crate::cli::output::Format;
 
@@ -132,7 +133,8 @@ pub struct LockArgs {
     /// that dies after finishing but before releasing its lock runs twice. With `--detach`, `ticketlock unlock` records
     /// the success, and a skip exits with the `-E` status.
     ///
-    /// The CLI trims whitespace around the ID; the API and the client libraries do not.
+    /// The CLI trims whitespace around the ID, and rejects one that looks like an unexpanded template or a period,
+    /// unless you pass `--literal`. The API and the client libraries do neither.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
     pub once: Option<String>,
     /// Skip the command if it has already succeeded in the current hour, day, week or month. This is not a scheduler:
@@ -252,6 +254,8 @@ pub struct LockArgs {
     /// Errors and the command's output are still printed.
     #[arg(short, long, conflicts_with = "verbose")]
     pub quiet: bool,
+    #[command(flatten)]
+    pub literal: LiteralArg,
     #[command(flatten)]
     pub connection: ConnectionArgs,
     /// Run this string in a shell ($SHELL, or sh) instead of CMD.

@@ -5,6 +5,7 @@ pub mod help;
 pub mod job_id;
 pub mod key_completion;
 mod limits;
+pub mod literal;
 pub mod local_time;
 mod lock;
 pub mod mix_ups;
@@ -28,6 +29,7 @@ use super::act::queue::{CancelArgs, PromoteArgs};
 use super::output::Format;
 use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
+use literal::LiteralArg;
 use local_time::{Since, parse_since};
 pub use lock::{LockArgs, OnLost};
 pub use serve::{HttpAddress, ListenAddress, ServeArgs, SyncMode, parse_overdue_after};
@@ -302,6 +304,8 @@ pub struct LsArgs {
     /// Filter by key prefix. Default: all keys.
     #[arg(default_value = "", add = ArgValueCompleter::new(complete_keys))]
     pub prefix: String,
+    #[command(flatten)]
+    pub literal: LiteralArg,
     /// List only keys that this owner holds.
     #[arg(long)]
     pub owner: Option<String>,
@@ -334,6 +338,8 @@ pub struct WaitArgs {
     /// Lock key.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     pub key: String,
+    #[command(flatten)]
+    pub literal: LiteralArg,
     /// Maximum time to wait. Default: no limit.
     #[arg(short, long, value_name = "DURATION", value_parser = parse_duration)]
     pub wait: Option<Duration>,
@@ -378,6 +384,8 @@ pub struct HistoryArgs {
     /// Filter by key prefix.
     #[arg(long, conflicts_with = "key")]
     pub prefix: Option<String>,
+    #[command(flatten)]
+    pub literal: LiteralArg,
     /// Show only requests that finished within a duration, such as 2h, or since a local time: 2030-12-24, 18:00 (today)
     /// or "2030-12-24 18:00".
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
@@ -424,6 +432,8 @@ pub struct WatchArgs {
     /// Filter by key prefix. Default: all keys.
     #[arg(default_value = "", add = ArgValueCompleter::new(complete_keys))]
     pub prefix: String,
+    #[command(flatten)]
+    pub literal: LiteralArg,
     /// Output format.
     #[arg(short, long, default_value = "table")]
     pub output: Format,

@@ -246,8 +246,8 @@ fn parse_address(url: &str) -> Result<String, String> {
 fn parse_prefix(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("must not be empty because an empty prefix matches all keys".to_owned()),
-        prefix if prefix.ends_with('*') => {
-            Err("remove the `*`; a prefix already matches all keys that start with it".to_owned())
+        prefix if prefix.contains('*') => {
+            Err("remove the `*` and what follows it; a prefix already matches all keys that start with it".to_owned())
         }
         prefix => Ok(prefix.to_owned()),
     }

@@ -1,54 +1,43 @@
-//! Warns about arguments of `ticketlock lock` that are valid, but probably a mistake.
+//! Finds arguments of `ticketlock lock` that are valid, but probably a mistake.
 
 use std::env;
-use std::ffi::OsString;
 use std::path::Path;
 
 use rustix::fs::{Access, access};
-use ticketlock::config::values::Schedule;
+use ticketlock_client::Error;
 
 use crate::cli::args::LockArgs;
-use crate::cli::output::shell_word;
+use crate::cli::output::print_message;
 
-/// Substrings that suggest a template which a shell or `date` should have expanded.
-const PLACEHOLDERS: [&str; 11] = ["$(", "${", "`", "%F", "%Y", "%G", "%m", "%d", "%V", "%H", "%s"];
+/// Words that start a command line in a shell, but need not exist as programs.
+const SHELL_WORDS: [&str; 5] = ["command", "eval", "exec", "source", "time"];
 
-/// Returns the warnings for `args`. `words` is the raw command line from which `args` was parsed.
-pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if is_key_missing(args, words) {
-        warnings.push(format!(
-            "there is no key before --, so the program name {} is used as the key and that program is not run. Put \
-             the key before --; if it comes from a variable, check that the variable is set",
-            shell_word(&args.key)
-        ));
+/// Fails if the command would run under the wrong key, or never run again. Warns about a harmless mistake.
+pub fn check(args: &LockArgs) -> Result<(), Error> {
+    let missing_key = is_key_missing(args).then_some(
+        "there is no key before --, so the command's first word would be used as the key. Put the key before --; if \
+         it comes from a variable, check that the variable is set",
+    );
+    args.literal.reject("key", &args.key, missing_key)?;
+    if let Some(id) = &args.once {
+        args.literal.check_job_id(id)?;
     }
-    if let Some(id) = args.once.as_deref().filter(|id| is_unexpanded(id)) {
-        warnings.push(format!(
-            "--once: the ID {} looks like an unexpanded template, so the job will be skipped after its first success; \
-             to run it once a day, use --every day instead",
-            shell_word(id)
-        ));
-    }
-    if let Some(id) = args.once.as_deref().filter(|id| id.parse::<Schedule>().is_ok()) {
-        warnings.push(format!(
-            "--once: the ID {id} never changes, so the job will be skipped after its first success; to run it once \
-             per period, use --every {id} instead"
-        ));
-    }
+
     if args.capacity.is_some() && args.permits().is_none() {
-        let warning = "--capacity has no effect because --exclusive, --once and --sequence take an exclusive lock";
-        warnings.push(warning.to_owned());
+        print_message(
+            "warning: --capacity has no effect because --exclusive, --once and --sequence take an exclusive lock",
+        );
     }
-    warnings
+    Ok(())
 }
 
 /// Returns true if the key was probably omitted, as in `lock -- make all`, so that the program name was parsed as the
 /// key. Scripts also put a key after `--` on purpose, in case it starts with a hyphen, but such a key rarely names a
 /// program.
-fn is_key_missing(args: &LockArgs, words: &[OsString]) -> bool {
-    let words_after_separator = words.iter().skip_while(|word| *word != "--").skip(1).count();
-    !args.command.is_empty() && words_after_separator > args.command.len() && is_program(&args.key)
+fn is_key_missing(args: &LockArgs) -> bool {
+    let words_after_separator = env::args_os().skip_while(|word| word != "--").skip(1).count();
+    let is_key_after_separator = !args.command.is_empty() && words_after_separator > args.command.len();
+    is_key_after_separator && (SHELL_WORDS.contains(&args.key.as_str()) || is_program(&args.key))
 }
 
 fn is_program(name: &str) -> bool {
@@ -58,8 +47,4 @@ fn is_program(name: &str) -> bool {
     }
     let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
     env::split_paths(&folders).any(|folder| is_executable(&folder.join(name)))
-}
-
-fn is_unexpanded(id: &str) -> bool {
-    id.starts_with('$') || PLACEHOLDERS.iter().any(|placeholder| id.contains(placeholder))
 }

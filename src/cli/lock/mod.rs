@@ -3,7 +3,7 @@
 
 mod acquire;
 mod detach;
-pub mod mistakes;
+mod mistakes;
 mod nesting;
 pub mod progress;
 mod refusal;
@@ -52,6 +52,7 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
         return Err(Error::Argument(problem.to_owned()).into());
     }
     refusal::write_skip_file(&args, "")?;
+    mistakes::check(&args)?;
 
     let started = BootClock.now();
     let connections = ConnectionTracker::default();

@@ -4,6 +4,7 @@
 use ticketlock_client::{ForeignHold, Freeze, FreezeScope};
 
 use super::{shell_word, time_text};
+use crate::cli::lookalikes::{key_mistake, prefix_mistake};
 
 pub fn force_unlock(key: &str, token: u64) -> String {
     for_key("force-unlock", key, &format!("--token {token} --reason REASON"))
@@ -26,7 +27,7 @@ pub fn undo_extend(key: &str, hold: &ForeignHold, reason: &str) -> String {
 pub fn undo_release(key: &str, hold: &ForeignHold, reason: &str) -> String {
     let options = match hold.permits {
         Some(permits) => format!("--permits {permits} {}", end_and_reason(hold, reason)),
-        None => end_and_reason(hold, reason),
+        None => end_and_reason(hold, reason) + literal_if(key_mistake(key)),
     };
     for_key("hold", key, &options)
 }
@@ -42,9 +43,15 @@ pub fn undo_thaw(freeze: &Freeze) -> String {
     let until = time_text(freeze.until);
     let options = format!("--at-least --until {until} {}", option("reason", &freeze.reason));
     match &freeze.scope {
-        FreezeScope::Key(key) => format!("ticketlock freeze {} {options}", option("key", key)),
+        FreezeScope::Key(key) => {
+            let literal = literal_if(key_mistake(key));
+            format!("ticketlock freeze {} {options}{literal}", option("key", key))
+        }
         scope if scope.text().is_empty() => format!("ticketlock freeze --all {options}"),
-        scope => for_key("freeze", scope.text(), &options),
+        scope => {
+            let literal = literal_if(prefix_mistake(scope.text()));
+            for_key("freeze", scope.text(), &(options + literal))
+        }
     }
 }
 
@@ -55,8 +62,9 @@ pub fn promote(key: &str, ticket: u64) -> String {
 /// Returns the command that freezes one key for as long as the server allows.
 pub fn freeze_key(key: &str) -> String {
     format!(
-        "ticketlock freeze {} --at-least --for 30d --reason REASON",
-        option("key", key)
+        "ticketlock freeze {} --at-least --for 30d --reason REASON{}",
+        option("key", key),
+        literal_if(key_mistake(key))
     )
 }
 
@@ -83,6 +91,11 @@ pub fn thaw(prefix: &str, is_exact: bool, endpoints: &str) -> String {
     } else {
         for_key("thaw", prefix, &endpoint)
     }
+}
+
+/// Returns the option that a command needs if its key or prefix looks like a mistake.
+fn literal_if(mistake: Option<&str>) -> &'static str {
+    if mistake.is_some() { " --literal" } else { "" }
 }
 
 fn for_key(subcommand: &str, key: &str, options: &str) -> String {

@@ -95,6 +95,9 @@ async fn print_record(client: &Client, key: &str, history: &History) -> std::io:
 }
 
 fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
+    if let Some(prefix) = &args.prefix {
+        args.literal.check_prefix(prefix)?;
+    }
     let mut query = match &args.key {
         Some(key) if key.is_empty() => {
             return Err(Error::Argument("KEY is empty; omit it to show all keys".to_owned()));

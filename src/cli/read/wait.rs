@@ -19,6 +19,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const FIRST_LOOK: Duration = Duration::from_millis(500);
 
 pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
+    args.literal
+        .check_key(&args.key, "To see which keys are in use, run `ticketlock ls PREFIX`")?;
     let started = BootClock.now();
     let client = connect_within(&args.server, args.wait).await?;
     let limit = args.wait.unwrap_or(Duration::MAX);

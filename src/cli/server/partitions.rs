@@ -16,6 +16,7 @@ use ticketlock_core::partition::{Assignment, MoveRefusal, PREFIXES_MAX};
 use tokio::time::{sleep, timeout};
 
 use super::show_store_warnings;
+use crate::cli::args::literal::LiteralArg;
 use crate::cli::exit;
 use crate::cli::output::{Format, commands, or_operator, print_json, print_line, print_message, printable, time_text};
 
@@ -34,6 +35,8 @@ pub struct PartitionsArgs {
     /// Rebuild a lost prefix-to-partition assignment from these entries. All other keys go to the `default` partition.
     #[arg(long, value_name = "PREFIX=PARTITION", num_args = 0.., value_parser = parse_owner)]
     recreate: Option<Vec<(String, String)>>,
+    #[command(flatten)]
+    literal: LiteralArg,
     #[command(flatten)]
     database: DatabaseArgs,
 }
@@ -66,6 +69,8 @@ pub struct MoveArgs {
     #[arg(short, long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
+    literal: LiteralArg,
+    #[command(flatten)]
     database: DatabaseArgs,
 }
 
@@ -86,6 +91,9 @@ fn parse_owner(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
+    for (prefix, _) in args.recreate.iter().flatten() {
+        args.literal.check_prefix(prefix)?;
+    }
     let _log = show_store_warnings()?;
     match &args.database.store {
         StoreUrl::Postgres(url) => list_in(&postgres::database(url)?, &args).await,
@@ -95,6 +103,7 @@ pub async fn list(args: PartitionsArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
+    args.literal.check_prefix(&args.prefix)?;
     let _log = show_store_warnings()?;
     match &args.database.store {
         StoreUrl::Postgres(url) => move_in(&postgres::database(url)?, &args).await,

@@ -78,6 +78,12 @@ pub fn apply(
     sources
 }
 
+/// Returns true for a regular file with nothing but whitespace, as a failed template or a full disk leaves it.
+/// `/dev/null` does not count, and a pipe is not read, because it can be read only once.
+pub fn is_empty(path: &Path) -> bool {
+    path.is_file() && read_text(path).is_ok_and(|text| text.trim().is_empty())
+}
+
 /// Returns true for an empty list of keys or prefixes, which counts as not set. A list of addresses must not be empty.
 fn lists_no_keys(setting: &Arg, value: &DeValue<'_>) -> bool {
     let takes_keys = ["KEY", "KEY=DURATION", "PREFIX"]

@@ -174,6 +174,11 @@ impl Settings {
                     Some(path) if path.as_os_str().is_empty() => {
                         problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
                     }
+                    Some(path) if name == "serve" && file::is_empty(&path) => problems.push(format!(
+                        "{}: the configuration file is empty, so the server would use the default for every setting, \
+                         including the store; restore the file, or add a comment to it if you want the defaults",
+                        shown_path(&path)
+                    )),
                     Some(path) => {
                         sources.extend(file::apply(&mut subcommand, &known, &path, problems));
                         files.push(path);

@@ -52,7 +52,7 @@ class OwnServersTest(LocalTest):
 
         self.site.server.stop()
         settings = self.folder / "settings.toml"
-        settings.touch()
+        settings.write_text("# The defaults.\n")
         server = self.start(
             "exec ticketlock serve --config settings.toml --sync background"
         )
