@@ -38,6 +38,26 @@ fn a_script_runs_without_a_line_for_its_interpreter() {
 }
 
 #[test]
+fn a_service_account_runs_its_string_in_sh() {
+    let server = ServerProcess::start();
+    for (shell, expected) in [
+        ("/usr/sbin/nologin", "sh\n"),
+        ("/bin/false", "sh\n"),
+        ("/usr/bin/true", "sh\n"),
+        ("", "sh\n"),
+        ("/bin/bash", "/bin/bash\n"),
+    ] {
+        let mut command = server.command(&["lock", "k", "-c", "echo $0"]);
+        let output = command.env("SHELL", shell).output().expect("it starts");
+        assert_eq!(
+            (exit_code(&output), &*output.stdout),
+            (0, expected.as_bytes()),
+            "{shell}"
+        );
+    }
+}
+
+#[test]
 fn a_script_with_crlf_is_not_called_missing() {
     let server = ServerProcess::start();
     let folder = tempfile::tempdir().expect("a folder");

@@ -258,7 +258,7 @@ pub struct LockArgs {
     pub literal: LiteralArg,
     #[command(flatten)]
     pub connection: ConnectionArgs,
-    /// Run this string in a shell ($SHELL, or sh) instead of CMD.
+    /// Run this string in a shell instead of CMD. The shell is $SHELL, or sh if that is empty, nologin, false or true.
     #[arg(short = 'c', long = "command", value_name = "STRING", conflicts_with_all = ["command", "detach"])]
     pub shell_command: Option<OsString>,
     /// Command to run, with its arguments. It is started without a shell.

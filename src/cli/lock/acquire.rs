@@ -1,6 +1,7 @@
 //! The first half of `ticketlock lock`: finds a server, and waits for the lock.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ const MAX_HOLD_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 const SHOWN_BYTES_MAX: usize = 200;
 /// Bound: bytes of all metadata. This is the default limit of the server.
 const METADATA_BYTES_MAX: usize = 1024;
+/// The programs that service accounts have as their `$SHELL`. They exit without running the command.
+const NO_LOGIN_SHELLS: [&str; 3] = ["nologin", "false", "true"];
 
 /// Connects to a server. Retries unless `--no-wait` is set, because the server may be restarting or a proxy may not be
 /// ready yet.
@@ -346,12 +349,21 @@ fn shown_command_line(args: &LockArgs) -> String {
 /// Returns the program to run, followed by its arguments.
 pub fn command_line(args: &LockArgs) -> Vec<OsString> {
     if let Some(text) = &args.shell_command {
-        let shell = std::env::var_os("SHELL").unwrap_or_else(|| "sh".into());
-        return vec![shell, "-c".into(), text.clone()];
+        return vec![shell(), "-c".into(), text.clone()];
     }
     match args.command.split_first() {
         // In `lock -- -key -- CMD`, the second `--` is not part of the command.
         Some((first, rest)) if first == "--" => rest.to_vec(),
         _ => args.command.clone(),
+    }
+}
+
+/// Returns the shell for `-c`. It prefers `$SHELL`, because `sh` can misread the user's syntax: dash runs
+/// `cmd &>/dev/null` in the background.
+fn shell() -> OsString {
+    let shell = std::env::var_os("SHELL").unwrap_or_default();
+    match Path::new(&shell).file_name() {
+        Some(name) if !NO_LOGIN_SHELLS.iter().any(|placeholder| name == *placeholder) => shell,
+        _ => "sh".into(),
     }
 }
