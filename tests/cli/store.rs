@@ -3,12 +3,14 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
-use test_support::cli_server::ServerProcess;
+use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::programs::ticketlock_command;
+use test_support::wait::wait_until;
 
 fn run(args: &[&str]) -> Output {
     ticketlock_command().args(args).output().expect("the process runs")
@@ -197,4 +199,40 @@ fn concurrent_backups_are_complete() {
         stdout_of(run(&["restore", &text(name), &text(&restored)]));
         assert_eq!(count(&inspect(&dir.path().join(&restored)), "holders"), 20);
     }
+}
+
+#[test]
+fn a_backup_goes_through_pipes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start_with(&format!("file:{}/store", dir.path().display()), "127.0.0.1:0");
+    stdout_of(server.run(&["lock", "k", "--detach", "--ttl=1h"]));
+    let command = |args: &[&str]| {
+        let mut command = server.command(args);
+        command.current_dir(dir.path());
+        command
+    };
+    let restore = |backup: &[u8]| {
+        let (reader, mut writer) = std::io::pipe().expect("a pipe");
+        writer.write_all(backup).expect("written");
+        drop(writer);
+        let output = command(&["restore", "-", "file:restored"]).stdin(reader).output();
+        exit_code(&output.expect("it runs"))
+    };
+
+    let backup = command(&["backup", "-"]).output().expect("it runs");
+    assert_eq!((exit_code(&backup), &*backup.stderr), (0, &[][..]));
+    assert!(!dir.path().join("-").exists());
+    for length in [0, backup.stdout.len() - 1] {
+        assert_eq!(restore(backup.stdout.split_at(length).0), 1, "{length} bytes");
+    }
+    assert_eq!(restore(&backup.stdout), 0);
+    let content = stdout_of(command(&["inspect", "file:restored"]).output().expect("it runs"));
+    assert!(content.contains("holds \"k\""), "{content}");
+
+    // The reader has exited, so nobody has the backup. A process that another test is starting can briefly inherit it.
+    wait_until("a backup into a closed pipe fails", || {
+        let (_, writer) = std::io::pipe().expect("a pipe");
+        exit_code(&command(&["backup", "-"]).stdout(writer).output().expect("it runs")) == 1
+    });
+    assert_eq!(exit_code(&server.run(&["backup", "-", "-o", "json"])), 64);
 }

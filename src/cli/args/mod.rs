@@ -191,7 +191,7 @@ impl Command {
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArgs {
-    /// Backup file to create. An existing file is never overwritten.
+    /// Backup file to create, or - for standard output. An existing file is never overwritten.
     pub file: PathBuf,
     /// Connect through the admin socket in or below this directory, such as /data in a container, which needs no
     /// address or certificate. Falls back to the endpoint if no server is found there.
@@ -222,7 +222,7 @@ pub struct DrainArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
-    /// Backup file created by `ticketlock backup`.
+    /// Backup file created by `ticketlock backup`, or - for standard input.
     pub file: PathBuf,
     /// Destination: a store URL as in `serve --store`, or a directory. It must not already contain a store.
     ///

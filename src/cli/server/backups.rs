@@ -1,7 +1,7 @@
 //! The subcommands `backup`, `restore` and `inspect`, which copy and read durable stores.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Read as _, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use ticketlock::config::values::{StoreUrl, parse_store};
 use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
+use ticketlock_client::{Client, Error};
 
 use super::show_store_warnings;
 use super::socket::SocketServer;
@@ -26,12 +27,18 @@ use crate::cli::settings::{IMAGE_STORE, has_image_store};
 /// Without `--tokens-above`, `restore` warns if the backup's timestamp is ahead of this host's clock by more than this.
 const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
 
-/// Writes a backup. The file gets its final name only when it is complete.
+/// The file name that stands for standard output in `backup`, and for standard input in `restore`.
+const STANDARD_STREAM: &str = "-";
+
 pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let path = args.file.display().to_string();
-    let written = || format!("cannot write {path}");
-    let exists = args.file.try_exists().with_context(written)?;
-    anyhow::ensure!(!exists, "{path} already exists; nothing was changed");
+    let is_streamed = path == STANDARD_STREAM;
+    if is_streamed {
+        check_standard_output(args.output)?;
+    } else {
+        let exists = args.file.try_exists().with_context(|| format!("cannot write {path}"))?;
+        anyhow::ensure!(!exists, "{path} already exists; nothing was changed");
+    }
 
     let client = match SocketServer::find(args.socket_dir.as_deref()).await {
         Some(local) => local.client,
@@ -39,17 +46,11 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     };
     // Order: a pause that ends during the backup must still be reported.
     let pause = client.paused_for().await;
-    let mut chunks = client.backup().await?;
-    // The file has a random name, is only readable for this user, and is removed after an error.
-    let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).with_context(written)?;
-    let mut bytes = 0;
-    while let Some(chunk) = chunks.next().await.with_context(written)? {
-        file.write_all(&chunk).with_context(written)?;
-        bytes += chunk.len();
-    }
-    file.as_file().sync_all().with_context(written)?;
-    file.persist_noclobber(&args.file).with_context(written)?;
+    let bytes = if is_streamed {
+        write_backup(&client, &mut std::io::stdout(), "standard output").await?
+    } else {
+        write_file(&client, &args.file).await?
+    };
 
     if let Ok(Some(left)) = pause {
         print_message(&format!(
@@ -62,25 +63,83 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 
     let mut stdout = std::io::stdout().lock();
     match args.output {
+        _ if is_streamed => {}
         Format::Table => writeln!(stdout, "{path}: {bytes} bytes")?,
         Format::Json => print_json(&json!({ "file": path, "bytes": bytes }))?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
+fn check_standard_output(format: Format) -> Result<(), Error> {
+    let problem = if format == Format::Json {
+        "--output: json cannot be combined with `backup -`, which writes the backup to standard output"
+    } else if std::io::stdout().is_terminal() {
+        "cannot write a backup to a terminal; redirect standard output, and run `kubectl exec` or `docker exec` without -t"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Argument(problem.to_owned()))
+}
+
+/// Writes a backup to a file that gets its final name only when it is complete. Returns its size.
+async fn write_file(client: &Client, path: &Path) -> anyhow::Result<usize> {
+    let name = path.display().to_string();
+    let written = || format!("cannot write {name}");
+    // The file has a random name, is only readable for this user, and is removed after an error.
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).with_context(written)?;
+
+    let bytes = write_backup(client, &mut file, &name).await?;
+    file.as_file().sync_all().with_context(written)?;
+    file.persist_noclobber(path).with_context(written)?;
+    Ok(bytes)
+}
+
+/// Copies a backup from the server to `target`, and returns its size.
+async fn write_backup(client: &Client, target: &mut impl Write, name: &str) -> anyhow::Result<usize> {
+    // Return a new error instead of the original one, because the caller treats a closed pipe as a success.
+    let write_error = |error: std::io::Error| anyhow::anyhow!("cannot write {name}: {error}");
+    let mut chunks = client.backup().await?;
+    let mut bytes = 0;
+    while let Some(chunk) = chunks.next().await.with_context(|| format!("cannot write {name}"))? {
+        target.write_all(&chunk).map_err(write_error)?;
+        bytes += chunk.len();
+    }
+    target.flush().map_err(write_error)?;
+    Ok(bytes)
+}
+
+/// Returns the content of a backup, and the name of its source for messages.
+fn read_backup(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
+    let name = path.display().to_string();
+    if name == STANDARD_STREAM {
+        let mut input = std::io::stdin();
+        if input.is_terminal() {
+            let problem =
+                "cannot read a backup from a terminal; redirect standard input, or pass the backup's file name";
+            return Err(Error::Argument(problem.to_owned()).into());
+        }
+        let mut content = Vec::new();
+        input.read_to_end(&mut content).context("cannot read standard input")?;
+        return Ok((content, "standard input".to_owned()));
+    }
+
+    anyhow::ensure!(
+        !path.is_dir(),
+        "{name} is a directory; pass the backup file first, then the new store: `ticketlock restore FILE STORE`"
+    );
+    let content = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
+    Ok((content, name))
+}
+
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let _log = show_store_warnings()?;
-    let file = args.file.display();
-    anyhow::ensure!(
-        !args.file.is_dir(),
-        "{file} is a directory; pass the backup file first, then the new store: `ticketlock restore FILE STORE`"
-    );
-    let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
+    let (backup, file) = read_backup(&args.file)?;
     anyhow::ensure!(
         !backup.starts_with(b"redb"),
         "{file} is a backup from version 0.1; convert it with `ticketlock-migrate {} NEW-BACKUP` (see \
          docs/operate/updates.md)",
-        shell_word(&file.to_string())
+        shell_word(&file)
     );
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
     backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));

@@ -404,12 +404,6 @@ class Helm4Test(unittest.TestCase):
         """Runs the commands that need no container. servers.py takes the backup and restores it."""
         self.install_by_the_guide()
 
-        self.shell(example("kubectl debug"))
-        pod = self.get("pod/ticketlock-0")["spec"]
-        (mount,) = pod["ephemeralContainers"][0]["volumeMounts"]
-        self.assertIn(mount, pod["containers"][0]["volumeMounts"])
-        self.assertIn(f" {mount['mountPath']}/", example("ticketlock backup"))
-
         (self.folder / "database.yaml").write_text(example("fixedAddresses: true"))
         delete, _restore, upgrade = example("restore locks.backup").split("&&")
         self.shell(delete)

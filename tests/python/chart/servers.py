@@ -340,8 +340,19 @@ class ServersTest(unittest.TestCase):
         self.assertIn(token, self.command("show", "demo"))
 
     def fetch_backup(self, pod: Pod) -> Path:
-        output = pod.follow("ticketlock backup")
-        return Path(output.partition(": ")[0])
+        """Runs the manual's command, which writes the backup to standard output."""
+        pattern = r"exec ticketlock-0 -- ticketlock (.*) >locks.backup"
+        (command,) = re.findall(pattern, example("ticketlock backup"))
+        backup = self.folder / "locks.backup"
+        with backup.open("wb") as file:
+            subprocess.run(
+                [binary("TICKETLOCK_BIN"), *command.split()],
+                env=pod.env,
+                stdout=file,
+                timeout=BOUND_SECONDS,
+                check=True,
+            )
+        return backup
 
     def test_renewed_secrets_are_loaded(self) -> None:
         (pod,) = self.install(SECURE)
