@@ -134,7 +134,7 @@ fn the_history_selects_entries_and_names_its_gaps() {
 #[test]
 fn max_hold_counts_as_a_loss_and_as_a_failure() {
     let server = ServerProcess::start();
-    check(&server, "lock job --max-hold 200ms sleep 600", 76);
+    check(&server, "lock job --max-hold 3s sleep 600", 76);
     assert_eq!(metric(&server, r#"ticketlock_losses_total{reason="max_hold"}"#), 1.0);
     let failed = check(&server, "history job --failed", 0);
     assert!(

@@ -168,7 +168,7 @@ fn a_command_ends_after_max_hold() {
     let server = ServerProcess::start();
     // Both commands are in the queue before the time of the first one starts.
     let token = text(&server.run(&["lock", "k", "--detach", "--ttl", "1h"]).stdout);
-    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "0.3", "sleep", "1000"]);
+    let (mut holder, stderr, _) = start(&server, &["lock", "k", "--max-hold", "4", "sleep", "1000"]);
     let show = "echo \"previous: $TICKETLOCK_PREVIOUS_STATUS $TICKETLOCK_PREVIOUS_NOTE\" >&2";
     let (mut next, next_stderr, _) = start(&server, &["lock", "k", "-c", show]);
     assert_eq!(exit_code(&server.run(&["unlock", "k", "--token", token.trim()])), 0);
@@ -195,22 +195,12 @@ fn a_command_ends_after_max_hold() {
     );
 }
 
-/// The client subtracts 2 % from the lease, which includes the long grace period. So the supervisor acts before the limit.
-#[test]
-fn max_hold_is_named_if_the_supervisor_acts_first() {
-    let server = ServerProcess::start();
-    let ended = server.run(&["lock", "k", "--max-hold=3s", "--grace=2m", "--ttl=10m", "sleep", "1000"]);
-    assert_eq!(exit_code(&ended), 76);
-    let messages = text(&ended.stderr);
-    assert!(messages.contains("its maximum hold time was reached"), "{messages}");
-}
-
 /// `--lock-delay` also applies if the command was ended by its own time limit.
 #[test]
 fn max_hold_is_followed_by_the_lock_delay() {
     let server = ServerProcess::start();
-    // With the long `--grace`, the server does not take the lock away itself during this test.
-    let limits = ["--max-hold=0.3", "--lock-delay=50s", "--grace=1m"];
+    // The margin lasts 5 s, so the server does not take the lock away itself during this test.
+    let limits = ["--max-hold=15s", "--lock-delay=50s"];
     let job = [&["lock", "k"], &limits[..], &["sleep", "1000"]].concat();
     let (mut holder, _stderr, message) = start(&server, &job);
     assert!(message.contains("its maximum hold time was reached"), "{message}");

@@ -39,9 +39,3 @@ fn a_supervisor_that_stalled_beyond_the_lease_kills_immediately() {
 
     assert!(!has_cleaned_up(job));
 }
-
-#[test]
-fn the_end_of_max_hold_leaves_the_whole_grace_period() {
-    let server = ServerProcess::start();
-    assert!(has_cleaned_up(start(&server, &["--ttl=30s", "--max-hold=3s"])));
-}

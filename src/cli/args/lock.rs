@@ -171,7 +171,8 @@ pub struct LockArgs {
     /// A higher sequence that failed does not prevent a lower one from running.
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["shared", "permits"])]
     pub sequence: Option<u64>,
-    /// Maximum time to hold the lock, up to 24h. After this time, the lock is lost, and `--on-lost` applies.
+    /// Maximum time to hold the lock, up to 24h. `--on-lost` applies `--grace` before this time, so that the command has
+    /// exited when the lock expires.
     #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
     pub max_hold: Option<Duration>,
     /// Keep the key blocked for this long, up to 60s, if the lock is lost before the command exits.
@@ -196,13 +197,17 @@ pub struct LockArgs {
     /// With `--on-lost term`: the signal that asks the command to exit.
     #[arg(long, default_value = "term", ignore_case = true)]
     pub signal: EndSignal,
-    /// With `--on-lost term`: the time between `--signal` and SIGKILL, capped at a third of the TTL.
+    /// With `--on-lost term`: how long the command has to exit after `--signal`, capped at a third of the TTL.
+    ///
+    /// The signal is also sent this long before the lease expires, `--max-hold` elapses or a `ticketlock revoke` takes
+    /// effect, but within the last third of that limit. SIGKILL then follows up to 1s before the lock ends.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub grace: Duration,
     /// True if `grace` is the user's choice, and not the default.
     #[arg(skip)]
     pub is_grace_stated: bool,
-    /// Signal to send to the command when an operator runs `ticketlock revoke`. By default, only a message is printed.
+    /// Signal to send to the command as soon as an operator runs `ticketlock revoke`. In any case, `--on-lost` applies
+    /// `--grace` before the deadline.
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Hold the lock until the command's whole process tree has exited, including background processes. If the command
@@ -302,10 +307,10 @@ fn parse_capacity(text: &str) -> Result<u32, &'static str> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnLost {
-    /// Send `--signal` to the command's process tree, then SIGKILL after `--grace`. If the lease is about to expire,
-    /// both are sent before it does.
+    /// Send `--signal` to the command's process tree, then SIGKILL after `--grace`. If the lock's end is known in
+    /// advance, both are sent before it.
     Term,
-    /// Send SIGKILL to the command's process tree before the lease expires.
+    /// Send SIGKILL to the command's process tree, before the lock ends if that is known in advance.
     Kill,
     /// Let the command continue without the lock. With `--once` or `--sequence`, its success is then not recorded, so
     /// the exit status is 76 instead of 0.

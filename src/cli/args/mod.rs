@@ -472,7 +472,8 @@ pub struct ForceUnlockArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit status: 0 release requested, 75 the lock is not held, 69 server unavailable.\n\
-    Holders can use `ticketlock lock --revoke-signal` to forward the request to their command."
+    `ticketlock lock` terminates its command shortly before the deadline. With --revoke-signal, it also forwards the \
+    request immediately."
 )]
 pub struct RevokeArgs {
     /// Lock key.

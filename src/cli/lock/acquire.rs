@@ -14,7 +14,7 @@ use super::progress::WaitReporter;
 use super::shared_connection::ConnectionTracker;
 use super::shown_command::without_values;
 use super::supervised_command::SupervisedCommand;
-use crate::cli::args::{LockArgs, OnLost};
+use crate::cli::args::LockArgs;
 use crate::cli::client::{Redirects, client_builder, host_name, warn_about_endpoints};
 use crate::cli::output::{print_message, printable, short_duration};
 use crate::cli::supervisor::cleanup::OpenRequest;
@@ -24,11 +24,6 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time between two attempts to reach a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// All of the command's processes must be dead this long before the lease expires, because a busy machine can delay the
-/// supervisor. A short TTL reduces the margin.
-pub const KILL_MARGIN: Duration = Duration::from_secs(1);
-/// The longest `--max-hold` that the server accepts by default.
-const MAX_HOLD_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Bound: bytes of the command line that other users see.
 const SHOWN_BYTES_MAX: usize = 200;
 /// Bound: bytes of all metadata. This is the default limit of the server.
@@ -272,17 +267,7 @@ fn with_options(mut lock: LockBuilder, args: &LockArgs, wait: Option<Duration>) 
     }
 
     if let Some(max_hold) = args.max_hold {
-        // This process starts terminating the command after `max_hold`. Ask the server for extra time, so that it takes
-        // the lock away only once the command is dead.
-        let ends_command = !args.detach && args.on_lost != OnLost::Ignore;
-        let reserve = if ends_command {
-            args.grace + KILL_MARGIN
-        } else {
-            Duration::ZERO
-        };
-        // The extra time must not push a valid `--max-hold` over the server's limit.
-        let longest = MAX_HOLD_LIMIT.max(max_hold);
-        lock = lock.max_hold((max_hold + reserve).min(longest));
+        lock = lock.max_hold(max_hold);
     }
     if let Some(min_hold) = args.min_hold {
         lock = lock.min_hold(min_hold);

@@ -3,6 +3,7 @@
 
 mod acquire;
 mod detach;
+mod known_ends;
 mod mistakes;
 mod nesting;
 pub mod progress;
@@ -28,8 +29,9 @@ use super::exit;
 use super::output::{names_and_more, print_message, printable, printable_lines, short_duration};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::{CleanUp, Job};
-use acquire::{KILL_MARGIN, Refusal, command_line, connect, wait_for_lock};
+use acquire::{Refusal, command_line, connect, wait_for_lock};
 use detach::detach;
+use known_ends::KnownEnds;
 use nesting::outer_keys;
 use release::Ending;
 use shared_connection::ConnectionTracker;
@@ -127,21 +129,14 @@ fn warn_about_default_endpoint(args: &LockArgs) {
     }
 }
 
-/// Returns what the supervisor needs to start the command, and to terminate it before the lease expires.
-fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
+/// Returns what the supervisor needs to start the command, and to terminate it before the lock ends.
+fn job(client: &Client, guard: &Guard, ends: &KnownEnds<'_>, args: &LockArgs) -> Job {
     Job {
         command: command_line(args),
         variables: variables(client, guard),
         signal: Signal::from(args.signal).as_raw(),
-        grace: match args.on_lost {
-            OnLost::Term => args.grace.min(guard.ttl() / 3),
-            OnLost::Kill | OnLost::Ignore => Duration::ZERO,
-        },
-        lease_end: match args.on_lost {
-            OnLost::Term | OnLost::Kill => Some(BootClock.now() + guard.promised_for()),
-            OnLost::Ignore => None,
-        },
-        margin: KILL_MARGIN.min(guard.ttl() / 10),
+        grace: ends.grace(),
+        deadline: (args.on_lost != OnLost::Ignore).then(|| ends.deadline()),
         waits_for_descendants: args.tree,
         clean_up_limit: args.is_grace_stated.then_some(args.grace),
     }
@@ -188,11 +183,12 @@ async fn run_command(
     signals: &mut ForwardedSignals,
     connections: &ConnectionTracker,
 ) -> anyhow::Result<u8> {
-    command.start(job(client, &guard, args), connections.latest().as_deref())?;
+    let ends = KnownEnds::new(&guard, args);
+    command.start(job(client, &guard, &ends, args), connections.latest().as_deref())?;
     // Only a few messages are ever queued, so none is dropped.
     let messages = LogThread::new(|_| {});
     let CommandEnd { code, lost_reason } =
-        wait_for_command(command, &guard, args, signals, connections, &messages).await;
+        wait_for_command(command, &guard, ends, args, signals, connections, &messages).await;
     // A signal sent to the whole process group can terminate the command before this process has read its own copy.
     // Read it now, so that `command.stops()` includes it.
     while signals.has_unread_termination() {
@@ -233,7 +229,7 @@ async fn run_command(
             release::report_error(args, guard.unlock_at_max_hold().await);
             true
         }
-        // The supervisor terminates the command before the lease expires, so the lock may still be held on the server.
+        // The supervisor terminates the command before the lock ends, so the lock may still be held on the server.
         // Start an unlock, which continues in the background.
         Some(reason) => {
             let outcome = Outcome::failure(format!("lost the lock while the child process was running: {reason}"));
@@ -281,12 +277,13 @@ struct CommandEnd {
     lost_reason: Option<LostReason>,
 }
 
-/// Waits for the command to exit. Meanwhile, forwards signals, tells the supervisor about renewals and new connections,
-/// and terminates the command if the lock is lost. Anything that it prints before that goes through `messages`, because
-/// a write to stderr can block.
+/// Waits for the command to exit. Meanwhile, forwards signals, tells the supervisor about renewals, revokes and new
+/// connections, and terminates the command if the lock is lost. Anything that it prints before that goes through
+/// `messages`, because a write to stderr can block.
 async fn wait_for_command(
     command: &mut SupervisedCommand,
     guard: &Guard,
+    mut ends: KnownEnds<'_>,
     args: &LockArgs,
     signals: &mut ForwardedSignals,
     connections: &ConnectionTracker,
@@ -298,22 +295,15 @@ async fn wait_for_command(
     let mut events = guard.events();
     let mut lost = std::pin::pin!(guard.lost());
 
-    let time_limit = match args.max_hold {
-        Some(max_hold) if needs_lock => max_hold,
-        _ => Duration::MAX,
-    };
-    let mut time_is_up = std::pin::pin!(sleep(time_limit));
-
     let mut lost_reason = None;
     loop {
         // Order: subscribe before reading the lease, so that the supervisor misses no renewal.
         let changed = guard.next_change();
-        let now = BootClock.now();
-        let lease_left = guard.promised_for();
+        let deadline = ends.deadline();
         // Do not report the zero lease of a lost lock, or the supervisor would kill the command without its grace
-        // period.
-        if needs_lock && lost_reason.is_none() && !lease_left.is_zero() {
-            command.set_lease_end(now + lease_left);
+        // period. Order: check that after computing the deadline, because the lock can be lost at any moment.
+        if needs_lock && !guard.promised_for().is_zero() {
+            command.set_deadline(deadline);
         }
         // Order: the supervisor keeps the old connection open until the server has confirmed the lock on the new one.
         // Otherwise, a server that recovers from a stall would see the old connection close first, and release the
@@ -331,7 +321,7 @@ async fn wait_for_command(
             event = command.next_event() => match event {
                 CommandEvent::Expiring => {
                     if lost_reason.is_none() {
-                        let reason = guard.reason_at_lease_end();
+                        let reason = ends.reason();
                         report_loss(args, guard, &reason);
                         lost_reason = Some(reason);
                     }
@@ -345,6 +335,7 @@ async fn wait_for_command(
                 if let Some(signal) = args.revoke_signal {
                     command.ask_to_stop(signal.into());
                 }
+                ends.add_revoke(request.clone());
                 let ReleaseRequest { by, message, within } = request;
                 let within = short_duration(within);
                 let text = format!("{}: {by} requested release of the lock within {within}: {message}", args.key);
@@ -356,11 +347,6 @@ async fn wait_for_command(
                 }
                 report_loss(args, guard, &reason);
                 lost_reason = Some(reason);
-            }
-            () = &mut time_is_up, if lost_reason.is_none() => {
-                command.end_after_loss();
-                report_loss(args, guard, &LostReason::MaxHold);
-                lost_reason = Some(LostReason::MaxHold);
             }
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
             () = changed => {}

@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, getpid, getsid};
@@ -14,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::cli::signals::{self, ReceivedSignal};
 use crate::cli::supervisor::cleanup::OpenRequest;
-use crate::cli::supervisor::ipc::{self, CleanUp, Job, Message};
+use crate::cli::supervisor::ipc::{self, CleanUp, Deadline, Job, Message};
 use crate::cli::supervisor::processes;
 use crate::cli::system::{self, SignalSource};
 
@@ -45,7 +44,7 @@ pub enum Stop {
 }
 
 pub enum CommandEvent {
-    /// The lease is about to expire, so the supervisor is terminating the command.
+    /// The lock is about to end, so the supervisor is terminating the command.
     Expiring,
     /// The command has exited and a termination signal has arrived, in either order, but `--tree` is still holding the
     /// lock for its descendants.
@@ -141,9 +140,9 @@ impl SupervisedCommand {
         let _ = ipc::send(&self.socket, message, files);
     }
 
-    /// Tells the supervisor when the lease expires, on the boot clock.
-    pub fn set_lease_end(&self, time: Duration) {
-        self.send(&Message::LeaseEnd(time), &[]);
+    /// Tells the supervisor when to stop the command, unless it gets another deadline before then.
+    pub fn set_deadline(&self, deadline: Deadline) {
+        self.send(&Message::Deadline(deadline), &[]);
     }
 
     /// Tells the supervisor to terminate the command because its lock is lost.

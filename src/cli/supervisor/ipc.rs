@@ -35,9 +35,8 @@ pub enum Message {
     Start(Box<Job>),
     /// To the supervisor: the attached file descriptor is a new connection to the server, which replaces the old one.
     Connection,
-    /// To the supervisor: the lease expires at this time on the boot clock, which keeps running while the machine is
-    /// suspended.
-    LeaseEnd(Duration),
+    /// To the supervisor: this deadline replaces the previous one.
+    Deadline(Deadline),
     /// To the supervisor: the lock is lost.
     Lost,
     /// To the supervisor: `ticketlock lock` has received this signal.
@@ -46,7 +45,7 @@ pub enum Message {
     CommandSignal(i32),
     /// From the supervisor: the command has started with this PID.
     Started(i32),
-    /// From the supervisor: the lease is about to expire, so the supervisor is terminating the command.
+    /// From the supervisor: the lock is about to end, so the supervisor is terminating the command.
     Expiring,
     /// From the supervisor: the command has exited and a termination signal has arrived, in either order, but `--tree`
     /// is still holding the lock for its descendants.
@@ -67,12 +66,22 @@ pub struct CleanUp {
     pub time_left: Duration,
 }
 
+/// When the command has to stop because its lock is about to end. The times are on the boot clock, which keeps running
+/// while the machine is suspended.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub struct Deadline {
+    /// When to send the `--signal` signal.
+    pub ask_at: Duration,
+    /// When to send SIGKILL.
+    pub kill_at: Duration,
+}
+
 /// The command to run, and how the supervisor terminates it.
 #[derive(Deserialize, Serialize)]
 pub struct Job {
-    /// The initial lease expiry on the boot clock, in case `ticketlock lock` stalls before it sends
-    /// [`Message::LeaseEnd`]. `None` if the command may keep running without the lock (`--on-lost ignore`).
-    pub lease_end: Option<Duration>,
+    /// The initial deadline, in case `ticketlock lock` stalls before it sends [`Message::Deadline`]. `None` if the
+    /// command may keep running without the lock (`--on-lost ignore`).
+    pub deadline: Option<Deadline>,
     /// The program, followed by its arguments.
     pub command: Vec<OsString>,
     /// Added to the environment of the command.
@@ -81,8 +90,6 @@ pub struct Job {
     pub signal: i32,
     /// Time between that signal and SIGKILL.
     pub grace: Duration,
-    /// All processes must be dead this long before the lease expires.
-    pub margin: Duration,
     /// True if the lock is held until the last descendant has exited (`--tree`).
     pub waits_for_descendants: bool,
     /// With `--tree` and an explicit `--grace`: how long leftover processes may clean up before they are killed. It can

@@ -1,7 +1,7 @@
 //! The supervisor: a process between `ticketlock lock` and its command, which ensures that the command never outlives
 //! its lock.
 //!
-//! `ticketlock lock` tells the supervisor when the lease expires. The supervisor terminates the command and all its
+//! `ticketlock lock` tells the supervisor when the lock will end. The supervisor terminates the command and all its
 //! descendants before then, even if `ticketlock lock` is suspended or starved of CPU. If `ticketlock lock` is killed,
 //! the supervisor kills them immediately, and then releases the lock or cancels the queued request. Until they are
 //! dead, it keeps the connection to the server open, because closing it would release a lock that uses
@@ -35,7 +35,7 @@ use ticketlock_client::platform::{BootClock, Clock as _};
 use super::exit::block_on;
 use super::system::{self, Process, SignalSource};
 use super::{exit, signals};
-use ipc::{CleanUp, Job, Message};
+use ipc::{CleanUp, Deadline, Job, Message};
 use signal_probe::{SENDING_TIME, Witness};
 use start::start_command;
 
@@ -177,7 +177,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     let mut supervisor = Supervisor {
         events,
         socket,
-        lease_end: job.lease_end,
+        deadline: job.deadline,
         job,
         command,
         witness: witness.as_ref().map(|witness| witness.pid),
@@ -305,11 +305,11 @@ struct Supervisor<'a> {
     group: i32,
     /// The connection to the server. The supervisor never uses it, but keeps it open in case `ticketlock lock` dies.
     _connection: Option<OwnedFd>,
-    /// When the lease expires, on the boot clock.
-    lease_end: Option<Duration>,
+    /// `None` if the command may keep running without the lock.
+    deadline: Option<Deadline>,
     /// When to next send the `--signal` signal to the command's leftover processes.
     ask_at: Option<Duration>,
-    /// When the `--tree` cleanup period ([`CLEAN_UP_TIME`]) began. Lease expiry is still enforced during that period,
+    /// When the `--tree` cleanup period ([`CLEAN_UP_TIME`]) began. `deadline` is still enforced during that period,
     /// as if the command were running.
     clean_up_start: Option<Duration>,
     has_reported_clean_up: bool,
@@ -333,15 +333,16 @@ impl Supervisor<'_> {
         loop {
             let now = BootClock.now();
             if self.kill_at.is_none()
-                && let Some(deadline) = self.expiry_deadline(now)
+                && let Some(deadline) = self.deadline
+                && deadline.ask_at <= now
             {
-                // If the supervisor itself was suspended, a later lease expiry may still be unread in the socket.
+                // If the supervisor itself was suspended, a later deadline may still be unread in the socket.
                 if let Ok(event) = self.events.recv_timeout(READ_TIME) {
                     self.handle_event(event);
                     continue;
                 }
                 let _ = ipc::send(self.socket, &Message::Expiring, &[]);
-                self.end_processes_by(deadline);
+                self.end_processes_by(deadline.kill_at);
             }
 
             let clean_up_time = self.job.clean_up_limit.unwrap_or(CLEAN_UP_TIME);
@@ -363,7 +364,11 @@ impl Supervisor<'_> {
                 }
             }
 
-            let is_killing = self.kill_at.is_some_and(|time| time <= now);
+            // No grace period outlasts the lock.
+            let kill_at = self
+                .kill_at
+                .map(|time| self.deadline.map_or(time, |deadline| time.min(deadline.kill_at)));
+            let is_killing = kill_at.is_some_and(|time| time <= now);
             let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
             let is_finished = if is_killing {
                 processes::kill_all()
@@ -377,7 +382,8 @@ impl Supervisor<'_> {
             let poll_every = system::EXIT_CHECK_EVERY.filter(|_| self.exit_code.is_some());
             let poll_at = poll_every.map(|interval| now + interval);
             let clean_up_end = clean_up_end.filter(|end| *end > now);
-            let deadlines = [self.kill_at.or(self.expiring_at()), self.ask_at, clean_up_end, poll_at];
+            let expiring_at = self.deadline.map(|deadline| deadline.ask_at);
+            let deadlines = [kill_at.or(expiring_at), self.ask_at, clean_up_end, poll_at];
             let pause = match deadlines.into_iter().flatten().min() {
                 Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
                 None => CHECK_EVERY,
@@ -386,20 +392,6 @@ impl Supervisor<'_> {
                 self.handle_event(event);
             }
         }
-    }
-
-    /// Returns when termination must begin if the lease is not renewed.
-    fn expiring_at(&self) -> Option<Duration> {
-        let reserve = self.job.grace.max(self.job.margin);
-        Some(self.lease_end?.saturating_sub(reserve))
-    }
-
-    /// Returns the time for SIGKILL if the lease is about to expire. After a stall, that time may have passed.
-    fn expiry_deadline(&self, now: Duration) -> Option<Duration> {
-        if now < self.expiring_at()? {
-            return None;
-        }
-        Some(self.lease_end?.saturating_sub(self.job.margin))
     }
 
     /// Kills the witness and reports the exit code. Then waits for `ticketlock lock` to exit, because it can still be
@@ -446,12 +438,8 @@ impl Supervisor<'_> {
             SupervisorEvent::ChildEnded(pid, _) if Some(pid) == self.witness => self.witness = None,
             SupervisorEvent::ChildEnded(..) => {}
             SupervisorEvent::Message(Message::Connection, files) => self._connection = files.into_iter().next(),
-            SupervisorEvent::Message(Message::LeaseEnd(time), _) => self.lease_end = Some(time),
-            SupervisorEvent::Message(Message::Lost, _) => {
-                // After a stall, this message can arrive before the event loop has checked the lease.
-                let now = BootClock.now();
-                self.end_processes_by(self.expiry_deadline(now).unwrap_or(now + self.job.grace));
-            }
+            SupervisorEvent::Message(Message::Deadline(deadline), _) => self.deadline = Some(deadline),
+            SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.job.grace),
             SupervisorEvent::Message(Message::Signal(number, source), _) => {
                 let Some(signal) = Signal::from_named_raw(number) else {
                     return;
