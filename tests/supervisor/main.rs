@@ -4,6 +4,7 @@
 
 mod blocked_stderr;
 mod cleanup;
+mod failures;
 mod known_ends;
 mod other_users;
 mod signals;

@@ -73,6 +73,9 @@ If the server stays unreachable until the lease is about to expire, the command'
 another client gets the lock. Processes started on its behalf by other programs (docker run, systemd-run, at, ssh) \
 cannot be terminated.
 
+If the command exits with a nonzero status, its background processes are terminated before the lock is released, \
+unless they were started with setsid or you pass --tree.
+
 Signals are forwarded to the command after 0.1s. A signal is delivered twice only if /bin/sh is missing or you send it \
 with pkill -f. Signals that are ignored when ticketlock starts are also ignored by the command, except for SIGPIPE. A \
 signal sent by the command itself, as with `kill 0`, is not treated as a request to stop.

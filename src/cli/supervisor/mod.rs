@@ -54,6 +54,9 @@ const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
 const SLOW_CLEAN_UP_TIME: Duration = Duration::from_secs(2);
 /// Bound: PIDs listed in the report of a slow cleanup.
 const PROCESSES_NAMED_MAX: usize = 5;
+/// After the command has failed, how long its leftover processes get to call `setsid` or to flush their output before
+/// they are asked to exit.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// Two reports of a signal within this interval may refer to the same signal.
 const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
 
@@ -160,6 +163,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     };
     let _ = ipc::send(socket, &Message::Started(command.as_raw_nonzero().get()), &[]);
     let witness = Witness::start().ok();
+    let session = system::read_process(getpid()).map_or(0, |this| this.session);
 
     // Order: call `setsid` and `avoid_oom_killer` only after spawning the command and the witness, which would
     // otherwise inherit the new session and the OOM score.
@@ -184,6 +188,8 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         signals: start_signal_thread(witness, caught.clone(), sender.clone())?,
         unresolved_signals: 0,
         group,
+        session,
+        spares_daemons: false,
         _connection: files.next(),
         ask_at: None,
         clean_up_start: None,
@@ -303,6 +309,10 @@ struct Supervisor<'a> {
     unresolved_signals: usize,
     /// Process group in which the command was started.
     group: i32,
+    /// POSIX session in which the command was started.
+    session: i32,
+    /// True if processes in other sessions may outlive the lock, because the command has failed on its own.
+    spares_daemons: bool,
     /// The connection to the server. The supervisor never uses it, but keeps it open in case `ticketlock lock` dies.
     _connection: Option<OwnedFd>,
     /// `None` if the command may keep running without the lock.
@@ -371,7 +381,7 @@ impl Supervisor<'_> {
             let is_killing = kill_at.is_some_and(|time| time <= now);
             let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
             let is_finished = if is_killing {
-                processes::kill_all()
+                processes::kill(&Vec::from_iter(self.processes()))
             } else {
                 !has_to_wait || self.processes().next().is_none()
             };
@@ -420,7 +430,7 @@ impl Supervisor<'_> {
         match event {
             SupervisorEvent::ChildEnded(pid, status) if pid == self.command => {
                 self.exit_code = Some(exit::code_of_status(ExitStatus::from_raw(status.as_raw())));
-                // If the command did not exit of its own accord, terminate its leftover processes too.
+                // Unless the command has succeeded of its own accord, terminate its leftover processes too.
                 let signal = status.terminating_signal().and_then(Signal::from_named_raw);
                 if let Some(signal) = signal
                     && signals::is_termination(signal)
@@ -433,6 +443,8 @@ impl Supervisor<'_> {
                     self.end_remaining_processes();
                 } else if status.signaled() {
                     self.end_processes_by(BootClock.now() + self.job.grace);
+                } else if self.exit_code != Some(0) {
+                    self.end_workers();
                 }
             }
             SupervisorEvent::ChildEnded(pid, _) if Some(pid) == self.witness => self.witness = None,
@@ -490,11 +502,12 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns the command and its descendants, as far as they are still alive.
+    /// Returns the command and its descendants, as far as they are still alive and not spared.
     fn processes(&self) -> impl Iterator<Item = Process> {
+        let is_spared = |process: &Process| self.spares_daemons && process.session != self.session;
         system::descendants()
             .into_iter()
-            .filter(|process| Some(process.pid) != self.witness)
+            .filter(move |process| Some(process.pid) != self.witness && !is_spared(process))
     }
 
     /// Records a termination request if `signal` is a termination signal. If there has been such a request and the
@@ -537,6 +550,19 @@ impl Supervisor<'_> {
         } else {
             self.kill_at = Some(now + self.job.grace);
         }
+    }
+
+    /// Schedules the termination of the processes that a failed command has left in its session, because they would run
+    /// beside the retry on another host. `--tree` waits for them instead.
+    fn end_workers(&mut self) {
+        if self.kill_at.is_some() || self.job.waits_for_descendants {
+            return;
+        }
+
+        let ask_at = BootClock.now() + SETTLING_TIME;
+        self.spares_daemons = true;
+        self.ask_at = Some(ask_at);
+        self.kill_at = Some(ask_at + self.job.grace);
     }
 
     /// Sends the `--signal` signal to the processes that are not in `asked` yet. Spares the helpers that a signalled

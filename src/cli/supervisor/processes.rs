@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::cli::output::print_message;
-use crate::cli::system::{descendants, read_process};
+use crate::cli::system::{Process, descendants, read_process};
 
 /// Pause between two calls of [`kill_all`].
 pub const KILL_PAUSE: Duration = Duration::from_millis(2);
@@ -46,8 +46,12 @@ pub fn group_of(pid: Pid) -> Option<i32> {
 /// Sends SIGKILL to all descendants, and returns true if there were none. Call it repeatedly until it does, because a
 /// process can fork before it is killed.
 pub fn kill_all() -> bool {
-    let alive = descendants();
-    for process in &alive {
+    kill(&descendants())
+}
+
+/// Like [`kill_all`], but only for these processes.
+pub fn kill(alive: &[Process]) -> bool {
+    for process in alive {
         if kill_process(process.pid, Signal::KILL) == Err(Errno::PERM) {
             report_failed_kill(process.pid);
         }

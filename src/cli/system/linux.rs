@@ -144,8 +144,9 @@ pub fn read_process(pid: Pid) -> Option<Process> {
     let state = fields.next()?;
     let parent = fields.next()?.parse().ok()?;
     let group = fields.next()?.parse().ok()?;
+    let session = fields.next()?.parse().ok()?;
     // Field 22, `starttime`, is in hundredths of a second since boot.
-    let started = Duration::from_millis(fields.nth(16)?.parse().ok()?) * 10;
+    let started = Duration::from_millis(fields.nth(15)?.parse().ok()?) * 10;
     let has_exited = state == "Z" || state == "X";
     if has_exited {
         return None;
@@ -154,6 +155,7 @@ pub fn read_process(pid: Pid) -> Option<Process> {
         pid,
         parent,
         group,
+        session,
         started,
     })
 }

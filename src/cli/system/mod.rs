@@ -26,6 +26,8 @@ pub struct Process {
     pub parent: i32,
     /// The process group ID.
     pub group: i32,
+    /// The POSIX session ID.
+    pub session: i32,
     /// The start time on the boot clock. `portable.rs` substitutes the time when it first saw the process.
     pub started: Duration,
 }

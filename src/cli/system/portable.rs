@@ -243,6 +243,7 @@ fn convert(listed: &sysinfo::Process) -> Option<SeenProcess> {
         pid,
         parent: listed.parent().map_or(0, |parent| parent.as_u32().cast_signed()),
         group: getpgid(Some(pid)).ok()?.as_raw_pid(),
+        session: listed.session_id().map_or(0, |session| session.as_u32().cast_signed()),
         started: BootClock.now(),
     };
     Some(SeenProcess {
