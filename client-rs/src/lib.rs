@@ -115,11 +115,11 @@ mod session;
 mod types;
 mod work;
 
-pub use calls::Backup;
 pub use calls::follower::{Follower, KnownHolders};
 pub use calls::history::{History, HistoryGaps, HistoryQuery};
 pub use calls::operator::{ExtendedHold, ForeignHold, ManualHold, PendingRevoke, ReleasedHold};
 pub use calls::watch::Watch;
+pub use calls::{Backup, UnlockReport};
 pub use client::Client;
 pub use client::builder::ClientBuilder;
 pub use compat_0_1::*;

@@ -43,7 +43,7 @@ pub fn metric(server: &ServerProcess, series: &str) -> f64 {
 #[test]
 fn a_waiting_host_only_runs_the_job_after_a_failure() {
     let server = ServerProcess::start();
-    for (night, report, expected) in [("monday", "", ""), ("tuesday", " --failed", "ran\n")] {
+    for (night, report, expected) in [("monday", " --succeeded", ""), ("tuesday", " --failed", "ran\n")] {
         let token = check(&server, &format!("lock job --once {night} --detach --ttl 10m"), 0);
         let mut waiting = server.command(&["lock", "job", "--once", night, "echo", "ran"]);
         let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -77,7 +77,7 @@ fn successes_survive_a_kill_and_a_backup() {
     check(&server, "lock deploy --newest --sequence 12 true", 0);
     let token = check(&server, "lock job --once tuesday --detach --ttl 10m", 0);
     let server = server.kill_and_restart(&store);
-    check(&server, &format!("unlock job --token {}", token.trim()), 0);
+    check(&server, &format!("unlock job --token {} --succeeded", token.trim()), 0);
     check(&server, &format!("backup {}", backup.display()), 0);
     check(&server, &format!("restore {} {restored}", backup.display()), 0);
     for server in [server, ServerProcess::start_with(&restored, "127.0.0.1:0")] {

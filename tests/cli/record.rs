@@ -26,8 +26,8 @@ fn unlocking_a_running_job_is_no_success() {
     let job = Running::holding(&server, "job --once today", "echo ready; read line");
     let token = &show(&server, "job")["holders"][0]["fencing_token"];
     assert_has(
-        &check(&server, &format!("unlock job --token {token}"), 0),
-        &["recorded as a failure"],
+        &check(&server, &format!("unlock job --token {token}"), 64),
+        &["released without a success", "may still be running"],
     );
     assert_eq!(job.finish().code, 76);
     assert_eq!(check(&server, "lock job --once today echo ran", 0), "ran\n");

@@ -31,7 +31,7 @@ async fn take_job(client: &Client, key: &str) -> Guard {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_only_succeeds_if_it_is_detached_or_the_operator_says_so() {
+async fn a_job_only_succeeds_if_the_caller_says_so() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = format!("file:{}", dir.path().display());
     let server = ServerProcess::start_with(&store, "127.0.0.1:0");
@@ -42,17 +42,17 @@ async fn a_job_only_succeeds_if_it_is_detached_or_the_operator_says_so() {
     proxy.link.send_replace(Link::Reset);
     let server = server.kill_and_restart(&store);
 
-    for (key, token, option, next_output) in [
-        ("unfinished", unfinished.fencing_token(), "", "ran\n"),
-        ("finished", finished.fencing_token(), " --succeeded", ""),
-        ("detached", detached, "", ""),
+    for (key, token, option, status, next_output) in [
+        ("unfinished", unfinished.fencing_token(), "", 64, "ran\n"),
+        ("finished", finished.fencing_token(), " --succeeded", 0, ""),
+        ("detached", detached, "", 64, "ran\n"),
     ] {
         check(
             &server,
             &format!("unlock {key} --token {token} --succeeded --failed"),
             64,
         );
-        check(&server, &format!("unlock {key} --token {token}{option}"), 0);
+        check(&server, &format!("unlock {key} --token {token}{option}"), status);
         assert_eq!(
             check(&server, &format!("lock {key} --once monday echo ran"), 0),
             next_output,
@@ -119,4 +119,25 @@ async fn a_late_unlock_says_that_the_holder_has_disconnected() {
 
     let output = check(&server, &format!("unlock job --token {}", guard.fencing_token()), 76);
     assert!(output.contains("its holder disconnected"), "{output}");
+}
+
+#[test]
+fn only_a_job_needs_an_outcome() {
+    let server = ServerProcess::start();
+    for (key, option, status, message, result) in [
+        ("once", "--once=monday", 64, "pass --succeeded or --failed", "failed"),
+        ("sequence", "--sequence=7", 64, "pass --succeeded or --failed", "failed"),
+        ("plain", "--quiet", 0, "reported a success", "succeeded"),
+    ] {
+        let token = check(&server, &format!("lock {key} {option} --detach --ttl 10m"), 0);
+        let output = check(&server, &format!("unlock {key} --token {}", token.trim()), status);
+        assert!(output.contains(message), "{output}");
+
+        let history = check(&server, &format!("history {key}"), 0);
+        assert!(history.contains(&format!("\n{result} ")), "{history}");
+        assert_eq!(
+            check(&server, &format!("lock {key} {option} --no-wait echo ran"), 0),
+            "ran\n"
+        );
+    }
 }

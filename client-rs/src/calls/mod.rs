@@ -38,6 +38,18 @@ use crate::{Error, convert};
 const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The result of [`Client::unlock_without_outcome`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnlockReport {
+    /// Whether the lock was released.
+    pub result: UnlockResult,
+    /// True if a failure was recorded because the lock was not detached, so its holder may still be running.
+    pub was_connected: bool,
+    /// True if a failure was recorded because the lock belongs to a job, whose success has to be explicit.
+    pub outcome_was_required: bool,
+}
+
 impl ClientState {
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
         self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
@@ -193,6 +205,28 @@ impl Client {
         };
         let response = self.send_unlock(request).await?;
         Ok((convert::unlock(response)?, response.was_connected))
+    }
+
+    /// Releases another process's lock by its fencing token, for a caller that has not said whether the work succeeded.
+    ///
+    /// This works like [`unlock_for_holder`](Self::unlock_for_holder) with a success, except that a job
+    /// ([`once`](crate::LockBuilder::once) or [`sequence`](crate::LockBuilder::sequence)) is recorded as failed.
+    /// Servers up to version 0.12 record the success of a detached job too.
+    ///
+    /// # Errors
+    /// The same errors as [`unlock_token`](Self::unlock_token).
+    pub async fn unlock_without_outcome(&self, key: &str, token: u64) -> Result<UnlockReport, Error> {
+        let request = v1::UnlockRequest {
+            outcome_if_detached: true,
+            outcome_is_default: true,
+            ..self.unlock_request(key, token, Outcome::success())
+        };
+        let response = self.send_unlock(request).await?;
+        Ok(UnlockReport {
+            was_connected: response.was_connected,
+            outcome_was_required: response.outcome_was_required,
+            result: convert::unlock(response)?,
+        })
     }
 
     /// Tries again to release a lock of this client after [`Guard::unlock`](crate::Guard::unlock) returned an error.

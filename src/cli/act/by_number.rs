@@ -106,13 +106,23 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     };
     let is_stated = args.succeeded || args.failed.is_some();
     let outcome = args.failed.map_or_else(Outcome::success, Outcome::failure);
-    let (result, was_connected) = if is_stated {
-        (client.unlock_token(&args.key, args.token, outcome).await?, false)
+    let (result, was_connected, outcome_was_required) = if is_stated {
+        (client.unlock_token(&args.key, args.token, outcome).await?, false, false)
     } else {
-        client.unlock_for_holder(&args.key, args.token, outcome).await?
+        let report = client.unlock_without_outcome(&args.key, args.token).await?;
+        (report.result, report.was_connected, report.outcome_was_required)
     };
 
     let verdict = match result {
+        UnlockResult::Released { .. } if outcome_was_required => {
+            let mut message = "the lock was released without a success, so the job can run again. To unlock a job \
+                 (--once, --every or --sequence), pass --succeeded or --failed"
+                .to_owned();
+            if was_connected {
+                message += ". The lock was not detached, so its holder may still be running";
+            }
+            Verdict::failure("RELEASED", &message, exit::USAGE)
+        }
         UnlockResult::Released { .. } if was_connected => {
             let message = "unlocked; the lock was not detached, so its holder may still be running. The outcome is \
                  recorded as a failure";
@@ -153,7 +163,13 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     };
 
     let verdict = verdict.with_counterpart(&client, &args.key, "unlock").await;
-    let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "was_connected": was_connected });
+    let object = json!({
+        "key": args.key,
+        "fencing_token": args.token,
+        "result": verdict.result,
+        "was_connected": was_connected,
+        "outcome_was_required": outcome_was_required,
+    });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 

@@ -133,8 +133,8 @@ pub struct LockArgs {
     /// prints a message only on a terminal.
     ///
     /// If another host is running the job, this host waits, and runs the job if the other host fails or dies. A job
-    /// that dies after finishing but before releasing its lock runs twice. With `--detach`, `ticketlock unlock` records
-    /// the success, and a skip exits with the `-E` status.
+    /// that dies after finishing but before releasing its lock runs twice. With `--detach`, `ticketlock unlock
+    /// --succeeded` records the success, and a skip exits with the `-E` status.
     ///
     /// The CLI trims whitespace around the ID, and rejects one that looks like an unexpanded template or a period,
     /// unless you pass `--literal`. The API and the client libraries do neither.

@@ -273,9 +273,11 @@ pub struct RenewArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "By default, releasing a detached lock records a success. If the lock is not detached, its holder \
-    loses the lock and a failure is recorded.\n\n\
-    Exit status: 0 released, 76 not held with this token, 69 server unavailable."
+    after_help = "A job (--once, --every or --sequence) needs --succeeded or --failed. Without them, its lock is \
+    released, a failure is recorded, and this command fails.\n\n\
+    For other locks, the default is a success. If the lock is not detached, its holder loses the lock and a failure is \
+    recorded.\n\n\
+    Exit status: 0 released, 64 released a job without an outcome, 76 not held with this token, 69 server unavailable."
 )]
 pub struct UnlockArgs {
     /// Lock key.
@@ -284,12 +286,11 @@ pub struct UnlockArgs {
     /// Fencing token printed by `lock --detach`.
     #[arg(long)]
     pub token: u64,
-    /// Record a failure instead of a success, so that a --once job can run again. NOTE optionally describes the
-    /// failure.
+    /// Record a failure, so that a job can run again. NOTE optionally describes the failure.
     #[arg(long, value_name = "NOTE", num_args = 0..=1, default_missing_value = "")]
     pub failed: Option<String>,
-    /// Record a success even if the lock is not detached (see `lock --detach`), for example if its holder crashed after
-    /// finishing the job.
+    /// Record a success, so that other hosts skip the job. This also applies if the lock is not detached, for example
+    /// because its holder crashed after finishing the job.
     #[arg(long, conflicts_with = "failed")]
     pub succeeded: bool,
     /// Output format.
