@@ -8,7 +8,8 @@ use crate::{Client, Error, Freeze, FreezeScope, PartitionScope, Promotion};
 impl Client {
     /// Freezes a key or prefix: the server grants no new locks on it for `duration`. Current holders keep their locks.
     ///
-    /// This replaces any existing freeze of `scope`. See [`freeze_and_report`](Self::freeze_and_report) for details.
+    /// This replaces an existing freeze of `scope`, but fails if that one expires later. See
+    /// [`freeze_and_report`](Self::freeze_and_report) for details.
     ///
     /// If the keyspace is partitioned across servers, only the connected server's keys are frozen. The returned
     /// [`PartitionScope`] lists the other partitions.

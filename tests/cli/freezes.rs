@@ -56,9 +56,14 @@ fn a_replaced_freeze_is_named_or_kept() {
         &check(&server, &format!("{incident} --no-replace"), 64),
         &["ann", "release"],
     );
+    assert_has(
+        &check(&server, incident, 64),
+        &["ann", "release", "--shorten", "--at-least"],
+    );
+    check(&server, &format!("{incident} --shorten --no-replace"), 64);
     assert_eq!(show(&server, "deploy/web")["freeze"]["by"], "ann");
     assert_has(
-        &check(&server, incident, 0),
+        &check(&server, &format!("{incident} --shorten"), 0),
         &["replaced an existing freeze", "frozen by ann", "release"],
     );
     check(&server, "freeze other/ --for 5m --reason incident --no-replace", 0);
@@ -84,7 +89,7 @@ fn the_longest_of_concurrent_freezes_stays() {
 fn the_end_of_a_freeze_is_in_the_local_time_zone() {
     let server = ServerProcess::start();
     let until = |end: &str, output: &str| {
-        let mut command = server.command(&["freeze", "k", "--reason=r", "--until", end, "-o", output]);
+        let mut command = server.command(&["freeze", "k", "--shorten", "--reason=r", "--until", end, "-o", output]);
         command.env("TZ", "JST-9").output().expect("it runs")
     };
     check(&server, "freeze clock --for 3d --reason r", 0);

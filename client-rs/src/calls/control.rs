@@ -40,6 +40,10 @@ impl Client {
     /// Fails if an argument is invalid, permission is denied, or the server does not respond or does not support the
     /// call. With `no_replace`, also fails with `ALREADY_FROZEN` if the same scope is frozen with a different operator
     /// or reason, or with `UNIMPLEMENTED` if the server is too old for that option.
+    ///
+    /// Fails with `WOULD_SHORTEN_FREEZE` if `scope` is already frozen for longer. Use
+    /// [`freeze_at_least`](Self::freeze_at_least) to keep that freeze, or [`shorten_freeze`](Self::shorten_freeze) to
+    /// replace it.
     pub async fn freeze_and_report(
         &self,
         scope: &FreezeScope,
@@ -48,13 +52,30 @@ impl Client {
         reason: &str,
         by: &str,
     ) -> Result<Frozen, Error> {
-        if no_replace {
-            self.check_control_option(scope.text(), "the no_replace option (--no-replace)")
-                .await?;
-        }
-
         let request = v1::FreezeRequest {
             no_replace,
+            duration: Some(convert::duration_to_wire(duration)),
+            ..freeze_request(scope, reason, by)
+        };
+        self.send_freeze(scope, request).await
+    }
+
+    /// Blocks new grants on a key or prefix for `duration`, like [`freeze_and_report`](Self::freeze_and_report), even if
+    /// that ends an existing block (a freeze) earlier. No lock is granted in between.
+    ///
+    /// # Errors
+    /// The same errors as `freeze_and_report`, except for `WOULD_SHORTEN_FREEZE`.
+    pub async fn shorten_freeze(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        no_replace: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Frozen, Error> {
+        let request = v1::FreezeRequest {
+            no_replace,
+            shorten: true,
             duration: Some(convert::duration_to_wire(duration)),
             ..freeze_request(scope, reason, by)
         };
@@ -89,6 +110,11 @@ impl Client {
     }
 
     async fn send_freeze(&self, scope: &FreezeScope, request: v1::FreezeRequest) -> Result<Frozen, Error> {
+        if request.no_replace {
+            self.check_control_option(scope.text(), "the no_replace option (--no-replace)")
+                .await?;
+        }
+
         let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
         Ok(Frozen {
             freeze: Freeze::new(answer.freeze.unwrap_or_default()),

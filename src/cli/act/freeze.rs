@@ -101,17 +101,20 @@ fn parse_end(text: &str) -> Result<SystemTime, String> {
     ticketlock freeze deploy/ --at-least --for 3d --reason \"release 4.2\"\n  \
     ticketlock freeze deploy/ --at-least --until 18:00 --reason incident\n\n\
     Holders keep their locks, and waiters keep their queue positions. A running job that requests another frozen key \
-    also waits; use `ticketlock promote` to let it through. To shorten a freeze or change its reason, omit \
-    --at-least.\n\n\
-    Exit status: 0 frozen, 64 rejected (including by --no-replace), 69 server unavailable.")]
+    also waits; use `ticketlock promote` to let it through. A new freeze replaces an existing freeze of the same \
+    keys, but is rejected if it would expire earlier.\n\n\
+    Exit status: 0 frozen, 64 rejected, 69 server unavailable.")]
 pub struct FreezeArgs {
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
     end: EndArgs,
-    /// Keep an existing freeze of the same keys if it expires later. By default, the new freeze replaces it.
-    #[arg(long, conflicts_with = "no_replace")]
+    /// Keep an existing freeze of the same keys if it expires later, instead of failing.
+    #[arg(long, conflicts_with_all = ["no_replace", "shorten"])]
     at_least: bool,
+    /// Replace an existing freeze of the same keys even if it expires later.
+    #[arg(long)]
+    shorten: bool,
     /// Fail instead of replacing a freeze of the same keys that has a different operator or reason.
     #[arg(long)]
     no_replace: bool,
@@ -170,6 +173,11 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
         if args.at_least {
             return client
                 .freeze_at_least(&scope, duration, &args.reason, client.owner())
+                .await;
+        }
+        if args.shorten {
+            return client
+                .shorten_freeze(&scope, duration, args.no_replace, &args.reason, client.owner())
                 .await;
         }
         client

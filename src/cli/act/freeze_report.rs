@@ -1,5 +1,7 @@
 //! Tells the operator what a new freeze has done, and warns if that is probably not what was meant.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use ticketlock_client::{Frozen, FrozenKeys, NestedWait};
 
@@ -31,11 +33,9 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
     }
     if let Some(replaced) = &frozen.replaced {
         let earlier = describe_freeze(replaced);
-        notes.push(if replaced.until > frozen.freeze.until {
-            format!(
-                "warning: replaced an existing freeze of the same keys that would have expired later: {earlier}. Use \
-                 --at-least to keep the later expiry"
-            )
+        // The expiry times are truncated wall-clock times, so the same expiry can differ by a second.
+        notes.push(if replaced.until > frozen.freeze.until + Duration::from_secs(1) {
+            format!("warning: replaced an existing freeze of the same keys that would have expired later: {earlier}")
         } else {
             format!("replaced an existing freeze of the same keys without shortening it: {earlier}")
         });

@@ -293,10 +293,12 @@ export const ACTIONS = {
     warning: freezeWarning,
     fields: (subject) => ({
       ...scopeFields(subject),
-      [subject.shortens ? "duration" : "at_least"]: subject.time,
+      ...(subject.shortens
+        ? { duration: subject.time, shorten: true }
+        : { at_least: subject.time }),
     }),
     options: ({ time, shortens }) => [
-      ...(shortens ? [] : ["--at-least"]),
+      shortens ? "--shorten" : "--at-least",
       "--for",
       time,
     ],

@@ -22,6 +22,9 @@ const FREEZES_MAX: usize = 1_000;
 const COUNTED_KEYS_MAX: usize = 1_024;
 /// Bound: keys listed in a thaw's result, and waiters listed per key.
 const LISTED_MAX: usize = 20;
+/// Requests carry a duration, so two that mean the same expiry time differ by their latency and by rounding. A new
+/// freeze that ends at most this much earlier than the existing one takes over its expiry, instead of being rejected.
+const SAME_END_TOLERANCE: Duration = Duration::from_secs(2);
 /// The delay before retrying replication when a shard was unavailable.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -43,8 +46,15 @@ pub(crate) struct Thawed {
 pub(crate) struct Replacement {
     /// Whether to replace a freeze that has a different operator or reason. If false, the new freeze is rejected.
     pub of_foreign: bool,
-    /// Whether to replace a freeze that lasts at least as long as the new one. If false, the existing freeze is kept.
-    pub of_longer: bool,
+    pub if_longer: IfLonger,
+}
+
+/// What happens if the existing freeze outlasts the new one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfLonger {
+    Reject,
+    Keep,
+    Shorten,
 }
 
 pub(crate) struct Frozen {
@@ -83,11 +93,12 @@ impl Service {
     fn add_freeze(
         &self,
         all: &mut Vec<ActiveFreeze>,
-        added: ActiveFreeze,
+        mut added: ActiveFreeze,
         replacement: Replacement,
     ) -> Result<Frozen, ApiError> {
-        let scope = &added.freeze.scope;
-        let stays = |active: &ActiveFreeze| !replacement.of_longer && active.end >= added.end;
+        let scope = &added.freeze.scope.clone();
+        let requested_end = added.end;
+        let stays = |active: &ActiveFreeze| replacement.if_longer == IfLonger::Keep && active.end >= requested_end;
         if let Some(longer) = all.iter().find(|active| active.freeze.scope == *scope && stays(active)) {
             return Ok(Frozen {
                 active: longer.clone(),
@@ -108,6 +119,22 @@ impl Service {
             }
             None if !self.has_room_for_freeze(all, &added.freeze.notice) => return Err(too_many_freezes()),
             _ => {}
+        }
+
+        let latest = all
+            .iter()
+            .filter(|active| is_replaced(active))
+            .max_by_key(|active| active.end);
+        if let Some(latest) = latest
+            && latest.end > requested_end
+            && replacement.if_longer == IfLonger::Reject
+        {
+            let difference = latest.end.since(requested_end);
+            if difference > SAME_END_TOLERANCE {
+                return Err(would_shorten(&latest.freeze));
+            }
+            added.end = latest.end;
+            Arc::make_mut(&mut added.freeze).duration += difference;
         }
 
         all.retain(|active| !is_replaced(active));
@@ -270,6 +297,17 @@ fn already_frozen(freeze: &Freeze) -> ApiError {
         freeze.notice.reason
     );
     ApiError::new(Reason::AlreadyFrozen, message)
+}
+
+fn would_shorten(freeze: &Freeze) -> ApiError {
+    let message = format!(
+        "{} has already frozen these keys until {}: {}. Nothing was changed, because the new freeze would expire \
+         earlier; to keep the existing freeze, use at_least (--at-least), or to replace it, set shorten (--shorten)",
+        freeze.notice.by,
+        rfc3339((freeze.unix_time + freeze.duration).as_secs()),
+        freeze.notice.reason
+    );
+    ApiError::new(Reason::WouldShortenFreeze, message)
 }
 
 fn too_many_freezes() -> ApiError {

@@ -20,7 +20,7 @@ use super::shard::Priority;
 use crate::status::{ApiError, Reason};
 use crate::system::clock::unix_seconds;
 
-pub(crate) use freezes::Replacement;
+pub(crate) use freezes::{IfLonger, Replacement};
 pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools per server.

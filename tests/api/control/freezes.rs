@@ -47,12 +47,50 @@ async fn a_replaced_freeze_is_named_or_kept() {
     assert!(status.message().starts_with("ann has already frozen"), "{status}");
 
     of_bob.no_replace = false;
+    of_bob.shorten = true;
     let second = control.freeze(of_bob).await.expect("frozen").into_inner();
     assert_eq!(second.replaced, repeated.freeze);
     let records = site.audited("Freeze");
     assert_eq!(records[2]["result"]["error"], "ALREADY_FROZEN");
     assert_eq!(records[3]["result"]["replaced"]["by"], "ann");
     assert_eq!(records[3]["result"]["replaced"]["reason"], "release");
+}
+
+#[tokio::test]
+async fn a_freeze_is_only_shortened_on_request() {
+    let site = Site::start("");
+    let mut control = site.control().await;
+    let lasting = |seconds, reason: &str| v1::FreezeRequest {
+        duration: proto_duration(seconds, 0),
+        reason: reason.into(),
+        ..freeze("deploy/")
+    };
+    let end_of = |freeze: Option<v1::Freeze>| freeze.and_then(|freeze| freeze.until).expect("a freeze").seconds;
+    control.freeze(lasting(3_600, "release")).await.expect("frozen");
+
+    for reason in ["release", "maintenance"] {
+        let status = control.freeze(lasting(60, reason)).await.expect_err("rejected");
+        let expected = (Code::FailedPrecondition, "WOULD_SHORTEN_FREEZE".into());
+        assert_eq!(code_and_reason(&status), expected);
+    }
+
+    // A request for the same expiry can arrive a little early. It changes the reason, and shortens nothing.
+    let renamed = control
+        .freeze(lasting(3_599, "audit"))
+        .await
+        .expect("frozen")
+        .into_inner();
+    assert_eq!(renamed.replaced.as_ref().expect("replaced").reason, "release");
+    let end = end_of(renamed.freeze);
+    assert!(end >= end_of(renamed.replaced));
+
+    let mut shorter = lasting(60, "maintenance");
+    shorter.shorten = true;
+    let shortened = control.freeze(shorter.clone()).await.expect("shortened").into_inner();
+    assert!(end_of(shortened.freeze) < end - 3_000);
+
+    shorter.at_least = shorter.duration.take();
+    assert_eq!(reason_of(control.freeze(shorter).await), "INVALID_TTL");
 }
 
 #[tokio::test]

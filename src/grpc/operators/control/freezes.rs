@@ -15,7 +15,7 @@ use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::select_keys;
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::{OperatorApi, manual_end};
-use crate::service::control::{FrozenKeys, Replacement};
+use crate::service::control::{FrozenKeys, IfLonger, Replacement};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::system::clock::{ManualEnd, rfc3339};
 
@@ -37,7 +37,7 @@ impl OperatorApi {
         let end = requested_end(fields)?;
         let replacement = Replacement {
             of_foreign: !fields.no_replace,
-            of_longer: fields.at_least.is_none(),
+            if_longer: if_longer(fields)?,
         };
 
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
@@ -169,6 +169,18 @@ fn requested_end(request: &v1::FreezeRequest) -> Result<ManualEnd, Failure> {
         }
         (None, Some(at_least)) => manual_end("at_least", Some(at_least)),
         (duration, None) => manual_end("duration", duration.as_ref()),
+    }
+}
+
+fn if_longer(request: &v1::FreezeRequest) -> Result<IfLonger, Failure> {
+    match (request.at_least.is_some(), request.shorten) {
+        (true, true) => {
+            let problem = "cannot be combined with shorten; use duration instead, or remove shorten";
+            Err(Failure::field(ErrorReason::InvalidTtl, "at_least", problem))
+        }
+        (true, false) => Ok(IfLonger::Keep),
+        (false, true) => Ok(IfLonger::Shorten),
+        (false, false) => Ok(IfLonger::Reject),
     }
 }
 
