@@ -19,8 +19,8 @@ use crate::status::ApiError;
 use crate::sync::AsyncMutex;
 use crate::telemetry::Telemetry;
 
-/// How long a client can watch the lock service on a standby.
-const STANDBY_WATCH_MAX: Duration = Duration::from_secs(1);
+/// How often a watch checks whether it has to end.
+const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
@@ -111,10 +111,7 @@ impl Health for HealthApi {
 
         let service = self.service.clone();
         let failure = stream::once(async move {
-            if !is_for_locks {
-                std::future::pending::<()>().await;
-            }
-            let error = until_not_active(&service).await;
+            let error = until_watch_ends(&service, is_for_locks).await;
             // A client that waits for SERVING sends no calls, so nothing else would move it to the active server if a
             // TCP load balancer has connected it to this one.
             counted.connection().ask_to_reconnect();
@@ -124,11 +121,14 @@ impl Health for HealthApi {
     }
 }
 
-/// Waits until this server is found to be a standby or shutting down, and returns the error for a lock request.
-async fn until_not_active(service: &Service) -> ApiError {
+/// Waits until this server is shutting down or, for a watch of the lock service, is a standby. Returns the error with
+/// which it answers lock requests.
+async fn until_watch_ends(service: &Service, is_for_locks: bool) -> ApiError {
     loop {
-        service.clock().sleep(STANDBY_WATCH_MAX).await;
-        if let Err(error) = service.require_active() {
+        service.clock().sleep(WATCH_CHECK_INTERVAL).await;
+        if let Err(error) = service.require_active()
+            && (is_for_locks || service.is_draining())
+        {
             return error;
         }
     }
