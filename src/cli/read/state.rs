@@ -317,8 +317,8 @@ pub(super) fn describe_unacknowledged(holder: &Holder, details: &LockDetails) ->
 /// Describes a holder that has not reconnected since a restart of the server, and how to end its lock.
 fn recovered_hint(key: &str, holder: &Holder) -> String {
     format!(
-        "{} has not reconnected since the server restarted. Unless it reconnects, its lease expires in {}. To revoke \
-         the lock now: {}",
+        "{} has not reconnected since the server restarted. It may still be running. Unless it renews the lock, \
+         its lease expires in {}. If you know that it has stopped, revoke the lock now: {}",
         printable(&holder.owner),
         short_duration(holder.lease_left),
         commands::force_unlock(key, holder.fencing_token)
