@@ -2490,8 +2490,9 @@ pub mod lock_service_client {
     ///    token. Also call it between the steps of your critical section, and choose a `ttl` well above the longest step. Stop
     ///    if the status is not RENEWED, or if the lease runs out before a renewal succeeds (see `Granted.ttl` and
     ///    `RenewResult.ttl`).
-    /// 3. Release: call `Unlock` with the same `key`, `owner` and `request_id` after your critical section has stopped. Also
-    ///    call it if you stop waiting, or if the stream breaks before `granted`.
+    /// 3. Release: call `Unlock` with the same `key`, `owner` and `request_id` after your critical section has stopped. A
+    ///    result other than RELEASED means that you had lost the lock. Also call `Unlock` if you stop waiting, or if the stream
+    ///    breaks before `granted`.
     ///
     /// If you leave the stream open, the server renews the lease for you. But only an answer to `Renew` proves that you still
     /// hold the lock: after a network partition or a failover, a stream can stay open although its lock has expired.
@@ -3051,8 +3052,9 @@ pub mod lock_service_server {
     ///    token. Also call it between the steps of your critical section, and choose a `ttl` well above the longest step. Stop
     ///    if the status is not RENEWED, or if the lease runs out before a renewal succeeds (see `Granted.ttl` and
     ///    `RenewResult.ttl`).
-    /// 3. Release: call `Unlock` with the same `key`, `owner` and `request_id` after your critical section has stopped. Also
-    ///    call it if you stop waiting, or if the stream breaks before `granted`.
+    /// 3. Release: call `Unlock` with the same `key`, `owner` and `request_id` after your critical section has stopped. A
+    ///    result other than RELEASED means that you had lost the lock. Also call `Unlock` if you stop waiting, or if the stream
+    ///    breaks before `granted`.
     ///
     /// If you leave the stream open, the server renews the lease for you. But only an answer to `Renew` proves that you still
     /// hold the lock: after a network partition or a failover, a stream can stay open although its lock has expired.

@@ -43,7 +43,7 @@ LOCAL_PAGES = [
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
 ERASE_LINE = "\x1b[K"
 TAKES_A_LOCK = re.compile(
-    r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:/lock\b.*?)"key": "(?P<json_key>[^"]+)"'
+    r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:(?=.*/lock\b).*?)"key": "(?P<json_key>[^"]+)"'
 )
 
 
@@ -262,11 +262,20 @@ class LocalRefusalTest(RefusalChecks, LocalTest):
                     (status != 0, output.count("working in")), (True, 1), output
                 )
 
+    def test_the_http_script_fails_if_its_last_step_lost_the_lock(self) -> None:
+        script = blocks("docs/reference/http.md", "sh")[0]
+        (self.folder / "script").write_text(script)
+        unlock = 'ticketlock force-unlock jobs/report --token "$2" --reason test'
+        self.with_work(script, f'[ "$1" = collect ] || {unlock}')
+        for shell in "sh", "bash":
+            status, output = self.start(f"{shell} script").finish()
+            self.assertEqual((status, output.count("working in")), (22, 2), output)
+
     def test_the_http_script_keeps_its_lock_until_a_signalled_step_ends(self) -> None:
         script = blocks("docs/reference/http.md", "sh")[0]
         (self.folder / "script").write_text(script)
         held = "curl -sS localhost:8476/v1/locks/jobs/report | jq .held"
-        for shell, name in itertools.product(["sh", "bash"], ["TERM", "INT"]):
+        for shell, name in itertools.product(["sh", "bash"], ["TERM", "INT", "HUP"]):
             with self.subTest(shell=shell, signal=name):
                 # A shell without the traps would unlock while this step waits.
                 wait = "ticketlock wait jobs/report --wait 2s"
