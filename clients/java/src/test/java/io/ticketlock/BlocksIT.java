@@ -28,6 +28,7 @@ class BlocksIT extends WithServers {
 
   @Test
   void aJobKeepsItsLockUntilItReturnsAndRunsAgain() throws Exception {
+    client.lock("bare");
     CompletableFuture<Lock> held = new CompletableFuture<>();
     CompletableFuture<String> told = new CompletableFuture<>();
     LockOptions options =
@@ -44,6 +45,7 @@ class BlocksIT extends WithServers {
           assertEquals("CLOSED", told.get());
           assertTrue(lock.isStopRequested());
           assertFalse(lock.isHeld());
+          other.lock("bare");
           assertNull(other.tryLock("k"));
         };
     assertFails("CLOSED", () -> client.runWithLock("k", options, task));
