@@ -85,6 +85,7 @@ class LockRequest(Message, Protocol):
     attach: Attach
     mode: int
     wait_timeout: Duration
+    max_hold: Duration
     lock_delay: Duration
     metadata: MutableMapping[str, str]
     events: EventOptions
