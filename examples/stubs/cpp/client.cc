@@ -93,7 +93,7 @@ bool IsTemporary(grpc::StatusCode code, const grpc::ClientContext& context) {
          code == grpc::ABORTED || context.GetServerTrailingMetadata().count("ticketlock-reason") == 0;
 }
 
-// Tries the servers in turn until the deadline, but for at most 30 s.
+// Tries the servers in turn until the deadline, but for at most 35 s.
 void Call(const std::function<grpc::Status(v1::LockService::Stub&, grpc::ClientContext*)>& send,
           Clock::time_point deadline = Clock::time_point::max()) {
   static std::mutex mutex;
@@ -101,7 +101,7 @@ void Call(const std::function<grpc::Status(v1::LockService::Stub&, grpc::ClientC
   // Never destroyed, because gRPC may already have shut down when static destructors run.
   static auto& connections = *new std::vector<std::shared_ptr<v1::LockService::Stub>>;
 
-  deadline = std::min(deadline, Clock::now() + 30s);
+  deadline = std::min(deadline, Clock::now() + 35s);
   while (true) {
     std::unique_lock guard(mutex);
     // Proxies allow as few as 100 calls per connection. More would block `Unlock`.

@@ -153,13 +153,13 @@ func withdraw(request *v1.UnlockRequest) {
 	<-waiting.Done()
 }
 
-// call tries the servers in turn until ctx is done, but for at most 30 s.
+// call tries the servers in turn until ctx is done, but for at most 35 s.
 func call(ctx context.Context, send func(context.Context, v1.LockServiceClient) error) error {
 	ctx, err := withAccessToken(ctx)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 35*time.Second)
 	defer cancel()
 	for {
 		connection, err := borrow()

@@ -121,9 +121,9 @@ const list = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476";
 const endpoints = list.split(",");
 const connections = []; // All lead to the first endpoint.
 
-/** Tries the servers in turn until the deadline, but for at most 30 s. */
+/** Tries the servers in turn until the deadline, but for at most 35 s. */
 async function call(send, deadline = Infinity, signal) {
-  deadline = Math.min(deadline, performance.now() + 30_000);
+  deadline = Math.min(deadline, performance.now() + 35_000);
   for (;;) {
     signal?.throwIfAborted();
     // Proxies allow as few as 100 calls per connection. More would block `Unlock`.

@@ -133,9 +133,9 @@ def withdraw(ids: dict[str, Any]) -> None:
 
 
 def call(send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:
-    """Tries the servers in turn until the deadline, but for at most 30 s."""
+    """Tries the servers in turn until the deadline, but for at most 35 s."""
     global free_slots
-    deadline = min(deadline, monotonic() + 30)
+    deadline = min(deadline, monotonic() + 35)
     while True:
         options = {"timeout": min(4, deadline - monotonic()), "metadata": headers()}
         with mutex:

@@ -109,9 +109,9 @@ rescue StandardError
   nil
 end
 
-# Tries the servers in turn until the deadline, but for at most 30 s.
+# Tries the servers in turn until the deadline, but for at most 35 s.
 def call(deadline = Float::INFINITY)
-  deadline = [deadline, now + 30].min
+  deadline = [deadline, now + 35].min
   loop do
     options = { deadline: Time.now + [4, deadline - now].min, metadata: headers }
     connection = MUTEX.synchronize do

@@ -168,7 +168,7 @@ class ControlledWorkTest(LocalTest):
         self.check_no_work(self.start_copy().finish(), "Connection refused")
 
     def test_a_failed_unlock_does_not_replace_the_exception_of_the_work(self) -> None:
-        self.edit_program("monotonic() + 30", "monotonic() + 2", "gen/locks.py")
+        self.edit_program("monotonic() + 35", "monotonic() + 2", "gen/locks.py")
         self.edit_program("renew()  #", 'raise ValueError("from the work")  #')
         holder = self.start_copy()
         self.await_work(holder)

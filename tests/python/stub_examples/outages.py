@@ -12,7 +12,7 @@ from stub_examples.scene import KEY, Client, GrantRelay, Scene
 from stub_examples.situations import TTL_SECONDS
 
 # For how long an example tries a call, unless its timeout is shorter.
-RETRY_SECONDS = 30
+RETRY_SECONDS = 35
 # Longer than the time for which a server keeps the place of a disconnected waiter.
 LONG_OUTAGE_SECONDS = 25
 # From this age of its request on, an example renews a grant before it starts to work.

@@ -10,7 +10,7 @@ from stub_examples.scene import KEY, GrantRelay, Scene
 # The lease of the examples.
 TTL_SECONDS = 60
 # Longer than the server's pings allow, than the default lease, and than the examples repeat a failed call.
-LONG_STEP_SECONDS = 35
+LONG_STEP_SECONDS = 36
 
 
 def as_printed(scene: Scene) -> None:
