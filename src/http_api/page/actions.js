@@ -34,6 +34,9 @@ function scopeOperands({ key, is_exact }) {
   return ["--all"];
 }
 
+/** Returns the option with which the CLI accepts an unusual key, which it could take for a pattern or a template. */
+const literalOption = (key) => (/[^\w./:-]|\/$/.test(key) ? ["--literal"] : []);
+
 const otherPartitions = (scope) =>
   scope?.other_partitions.length
     ? ` This does not apply to keys in other partitions: ${scope.other_partitions.join(", ")}.`
@@ -125,7 +128,7 @@ const HOLD = {
   effect: () =>
     "This places a manual hold on the key until the time below, or until you release the hold. Your request queues behind existing holders and waiters.",
   fields: ({ time }) => ({ duration: time }),
-  options: ({ time }) => ["--for", time],
+  options: ({ key, time }) => ["--for", time, ...literalOption(key)],
   result({ is_held, until }) {
     const status = is_held
       ? "The lock is held"
@@ -297,10 +300,11 @@ export const ACTIONS = {
         ? { duration: subject.time, shorten: true }
         : { at_least: subject.time }),
     }),
-    options: ({ time, shortens }) => [
+    options: ({ key, is_exact, time, shortens }) => [
       shortens ? "--shorten" : "--at-least",
       "--for",
       time,
+      ...(is_exact ? literalOption(key) : []),
     ],
     consequences: freezeConsequences,
     operands: scopeOperands,
