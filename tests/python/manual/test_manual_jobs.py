@@ -115,7 +115,7 @@ class JobsPageTest(ManualTest):
         self.assertEqual(self.output_of(padded), "")
 
     def test_ids_equal_those_of_date_on_a_system_without_zones(self) -> None:
-        self.variables["TZ"] = "Australia/Lord_Howe"
+        self.variables["TZ"] = "Pacific/Kiritimati"
         text = section("docs/reference/jobs.md", "Job IDs")
         rows = re.findall(r"`(--every \w+)` \|.*`(date .*)`", text)
         self.assertEqual(len(rows), 4)

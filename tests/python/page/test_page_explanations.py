@@ -299,6 +299,7 @@ class ExplanationsTest(PageTest):
             "no-hold-token",
             prefix="deploy/",
             duration="600s",
+            shorten=True,
             reason="the audit",
         )
         self.page.locator("#confirm").click()
