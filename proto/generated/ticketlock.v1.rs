@@ -4811,7 +4811,8 @@ pub struct FreezeRequest {
     #[prost(message, optional, tag = "7")]
     pub at_least: ::core::option::Option<::prost_types::Duration>,
     /// Allows `duration` to replace a freeze of the same keys that expires later. Without it, such a call fails with
-    /// WOULD_SHORTEN_FREEZE and changes nothing. Default false.
+    /// WOULD_SHORTEN_FREEZE and changes nothing, unless that freeze expires at most 2 s later, in which case the new one takes
+    /// over its expiry. Not allowed with `at_least`. Default false.
     #[prost(bool, tag = "8")]
     pub shorten: bool,
 }
