@@ -253,7 +253,7 @@ fn the_lock_of_a_dead_client_is_released_at_once() {
     // The shutdown of this runtime closes all its sockets without a message to the server, like a killed process.
     let (_held, _waiting) = theirs.block_on(async {
         let mut locks = server.locks().await;
-        let held = lock(&mut locks, test_support::calls::stream_scoped("k", "a")).await;
+        let held = lock(&mut locks, calls::stream_scoped("k", "a")).await;
         let mut held = held.expect("free");
         granted(&mut held).await;
         let mut waiting = lock(&mut locks, request("k", "a2")).await.expect("in the queue");

@@ -168,7 +168,12 @@ const ANYWHERE: &[BannedWords] = &[
 const IN_TESTS: &[BannedWords] = &[
     BannedWords {
         within: "",
-        except: &["tests/python/support/pauses.py", "tests/support/src/wait.rs"],
+        // The driver is an application, whose sleep stands for its work.
+        except: &[
+            "tests/python/support/pauses.py",
+            "tests/python/stub_examples/drivers/driver.py",
+            "tests/support/src/wait.rs",
+        ],
         words: &[
             concat!("time::", "sleep("),
             concat!("time::", "sleep_until("),

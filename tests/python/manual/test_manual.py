@@ -96,7 +96,10 @@ class ReadmeTest(LocalTest):
         grpcurl.stop()
         check_output(stream[1], "\n".join(grpcurl.seen))
 
-        self.output_of("ticketlock wait deploy/web")
+        (holder,) = self.show("deploy/web")["holders"]
+        self.output_of(
+            f"ticketlock unlock deploy/web --token {holder['fencing_token']}"
+        )
         check_output(metrics[1], self.output_of(metrics[0]))
 
     def test_the_nightly_job_runs_until_it_has_succeeded(self) -> None:
