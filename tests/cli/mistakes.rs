@@ -38,6 +38,25 @@ fn a_script_runs_without_a_line_for_its_interpreter() {
 }
 
 #[test]
+fn an_empty_string_and_a_misplaced_job_option_are_rejected() {
+    let server = ServerProcess::start();
+    for (words, expected) in [
+        (&["-c", " "][..], "the command is empty"),
+        (&["echo", "--every", "day"], "--every follows the command"),
+        (&["echo", "--once=7"], "--once follows the command"),
+    ] {
+        let output = server.run(&[&["lock", "k"], words].concat());
+        assert_eq!(exit_code(&output), 64, "{output:?}");
+        assert!(messages(&output).contains(expected), "{output:?}");
+    }
+
+    for words in [&["--", "echo", "--every", "day"][..], &["echo", "work", "--once"]] {
+        let output = server.run(&[&["lock", "k"], words].concat());
+        assert_eq!(exit_code(&output), 0, "{output:?}");
+    }
+}
+
+#[test]
 fn a_service_account_runs_its_string_in_sh() {
     let server = ServerProcess::start();
     for (shell, expected) in [

@@ -1,6 +1,7 @@
 //! Finds arguments of `ticketlock lock` that are valid, but probably a mistake.
 
 use std::env;
+use std::ffi::OsString;
 use std::path::Path;
 
 use rustix::fs::{Access, access};
@@ -11,6 +12,7 @@ use crate::cli::output::print_message;
 
 /// Words that start a command line in a shell, but need not exist as programs.
 const SHELL_WORDS: [&str; 5] = ["command", "eval", "exec", "source", "time"];
+const JOB_OPTIONS: [&str; 3] = ["--every", "--once", "--sequence"];
 
 /// Fails if the command would run under the wrong key, or never run again. Warns about a harmless mistake.
 pub fn check(args: &LockArgs) -> Result<(), Error> {
@@ -21,6 +23,18 @@ pub fn check(args: &LockArgs) -> Result<(), Error> {
     args.literal.reject("key", &args.key, missing_key)?;
     if let Some(id) = &args.once {
         args.literal.check_job_id(id)?;
+    }
+
+    let is_blank = |text: &OsString| text.as_encoded_bytes().trim_ascii().is_empty();
+    if args.shell_command.as_ref().is_some_and(is_blank) {
+        let problem = "-c: the command is empty; if it comes from a variable, check that the variable is set";
+        return Err(Error::Argument(problem.to_owned()));
+    }
+    if let Some(option) = find_job_option_in_command(args) {
+        return Err(Error::Argument(format!(
+            "{option} follows the command, so it would be passed to the command and the job would run every time. Move \
+             it before the command or, if it is the command's own option, put -- before the command"
+        )));
     }
 
     if args.capacity.is_some() && args.permits().is_none() {
@@ -38,6 +52,19 @@ fn is_key_missing(args: &LockArgs) -> bool {
     let words_after_separator = env::args_os().skip_while(|word| word != "--").skip(1).count();
     let is_key_after_separator = !args.command.is_empty() && words_after_separator > args.command.len();
     is_key_after_separator && (SHELL_WORDS.contains(&args.key.as_str()) || is_program(&args.key))
+}
+
+/// Returns an option that makes a job skippable, if it stands with its value in a command that no `--` introduces.
+fn find_job_option_in_command(args: &LockArgs) -> Option<&'static str> {
+    if env::args_os().any(|word| word == "--") {
+        return None;
+    }
+    let words = Vec::from_iter(args.command.iter().map(|word| word.to_string_lossy()));
+    JOB_OPTIONS.into_iter().find(|option| {
+        let has_attached_value = words.iter().any(|word| word.starts_with(&format!("{option}=")));
+        let mut pairs = words.iter().zip(words.iter().skip(1));
+        has_attached_value || pairs.any(|(name, value)| name == option && !value.starts_with('-'))
+    })
 }
 
 fn is_program(name: &str) -> bool {
