@@ -384,7 +384,7 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{instance="stuck"}', value: 1}
-  - name: a job has failed, and a key was forgotten
+  - name: a job has failed, and a key and a recent ID were forgotten
     interval: 15s
     input_series:
       - series: 'up{job="ticketlock", instance="a"}'
@@ -395,6 +395,8 @@ tests:
         values: "0x40 1x40"
       - series: 'ticketlock_forgotten_job_keys_total{job="ticketlock", instance="a"}'
         values: "0x40 1x40"
+      - series: 'ticketlock_forgotten_recent_job_ids_total{job="ticketlock", instance="a"}'
+        values: "0x40 1x40"
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 9m
@@ -404,6 +406,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="TicketlockJobFailed"}', value: 1}
           - {labels: '{alertname="TicketlockJobsForgotten"}', value: 1}
+          - {labels: '{alertname="TicketlockRecentJobIdsForgotten"}', value: 1}
   - name: skipped jobs, forgotten ids and freezes are no faults
     interval: 15s
     input_series:

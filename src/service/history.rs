@@ -205,13 +205,20 @@ impl Service {
     /// Returns a shard's runs and skips that match the filter, in any order: the latest `filter.limit + 1` of each
     /// kind, plus those of the `recent` tickets.
     fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
-        let mut runs = Vec::from_iter(self.own_runs(filter.runs_in(rules).into_iter()).flatten());
+        let count = filter.limit + 1;
+        // A key's runs are sorted by token. Its recent runs can have ended in another order, if they shared the lock.
+        let per_key_max = count + self.options().runs.runs_per_key_max;
+        let mut runs = Vec::new();
+        for of_key in self.own_runs(filter.runs_in(rules).into_iter()) {
+            match of_key.first() {
+                Some(run) if filter.only_failures => runs.extend(rules.failures_of(&run.spec.key)),
+                _ => runs.extend(of_key.iter().rev().take(per_key_max)),
+            }
+        }
         let mut skips = filter.skips_in(rules);
         let searched = runs.len() + skips.len();
 
-        runs.retain(|run| run.is_failure() || !filter.only_failures);
         skips.retain(|skip| filter.selects_skips() && self.owns_key(&skip.spec.key));
-        let count = filter.limit + 1;
         let mut records = Vec::new();
         move_latest_to_front(&mut runs, count, |run| Position::of_run(run));
         for (index, run) in runs.into_iter().enumerate() {

@@ -149,6 +149,7 @@ impl ApiError {
 
     pub(crate) fn reason(&self) -> Reason {
         match self {
+            Self::Refused(Refusal::TooManyJobIds { .. }) => Reason::TooManyJobIds,
             Self::Refused(refusal) => Failure::from(*refusal).reason.into(),
             Self::Pool(PoolRefusal::InUse) => Reason::PoolInUse,
             Self::Pool(_) => Reason::InvalidPool,

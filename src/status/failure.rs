@@ -2,7 +2,7 @@
 
 use ticketlock_core::command::Refusal;
 
-use super::reason::ErrorReason;
+use super::reason::{ErrorReason, Reason};
 
 /// An error that is returned to the client as a gRPC status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +84,18 @@ impl From<Refusal> for Failure {
                 format!("too many reentrant claims: the limit is {limit} per lock (--claims-per-hold-max)"),
             )
             .with("limit", limit),
+            Refusal::TooManyJobIds { pinned, is_key_full } => {
+                let setting = if is_key_full {
+                    "protected-ids-per-key-max"
+                } else {
+                    "protected-ids-max"
+                };
+                let message = format!(
+                    "once: the job did not run because the server has no room for its ID: jobs still request {pinned} \
+                     earlier IDs of this key. Raise the server's --{setting}, or stop requesting IDs that are done"
+                );
+                Self::new(Reason::TooManyJobIds.released(), message).with("setting", setting)
+            }
             Refusal::Superseded => Self::new(
                 ErrorReason::Superseded,
                 "this stream was superseded by a newer stream for the same request",

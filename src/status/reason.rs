@@ -126,6 +126,7 @@ reasons! {
         InvalidPool, "INVALID_POOL", InvalidArgument, InvalidItems;
         PoolInUse, "POOL_IN_USE", FailedPrecondition, CapacityMismatch;
         TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, Overloaded;
+        TooManyJobIds, "TOO_MANY_JOB_IDS", ResourceExhausted, QueueFull;
         AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, LockBySelf;
         WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, CapacityMismatch;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;

@@ -108,6 +108,8 @@ pub struct Telemetry {
     /// Bound: the rate of log lines about evicted records of successful jobs. They have their own limit, so that they
     /// cannot crowd out the lines about lost locks.
     forgetting_log: LogLimit,
+    /// Bound: the rate of warnings about evicted recent IDs, which routine evictions must not crowd out.
+    recent_ids_log: LogLimit,
     /// Bound: the rate of log lines about rejected requests.
     refusals_log: LogLimit,
     /// Bound: the rate of log lines about authentication and authorization failures. They have their own limit, so that
@@ -161,6 +163,7 @@ impl Telemetry {
             session_calls: SessionCall::ALL.map(|call| recorder.histogram(&names::SESSION_CALL, &[call.label()])),
             losses_log: LogLimit::default(),
             forgetting_log: LogLimit::default(),
+            recent_ids_log: LogLimit::default(),
             refusals_log: LogLimit::default(),
             denials_log: LogLimit::default(),
             refusal_summary: RefusalSummary::default(),

@@ -120,6 +120,9 @@ metrics! {
     FORGOTTEN_JOB_IDS = Counter, "ticketlock_forgotten_job_ids_total", [],
         "IDs of successful `once` jobs that were evicted because of ids-per-key-max or job-ids-max. Those jobs can run \
          again.";
+    FORGOTTEN_RECENT_JOB_IDS = Counter, "ticketlock_forgotten_recent_job_ids_total", [],
+        "Evicted IDs that had succeeded or been requested within the last day, and did not fit under \
+         protected-ids-per-key-max or protected-ids-max.";
     LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
         "Unix time of the latest recorded job run that failed or lost its lock, or 0 if there is none. Includes runs \
          from before a restart. Excludes keys under permanent-prefixes.";

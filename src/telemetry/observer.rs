@@ -34,9 +34,11 @@ impl Observer for Telemetry {
             self.count_key_event(shard, key_event, details, arrived);
         }
         self.statistics.key_changed(key_event, || EndDetails::of(details));
-        if let Some(details) = details {
+        if let Some(details) = details
+            && let Some(latest) = &details.run
+        {
             for run in &details.forgotten_ids {
-                self.id_forgotten(run);
+                self.id_forgotten(run, run.is_recent_at(latest.unix_seconds));
             }
         }
         let is_logged = match &key_event.kind {
@@ -210,11 +212,24 @@ impl Handoffs {
 }
 
 impl Telemetry {
-    /// Counts and logs the eviction of a successful job's `once` ID, after which that job can run again. This is not a
-    /// warning, because every recurring job eventually reaches the limit.
-    fn id_forgotten(&self, run: &Run) {
+    /// Counts and logs the eviction of a successful job's `once` ID, after which that job can run again. Only a recent
+    /// ID causes a warning, because every recurring job eventually reaches the limit.
+    fn id_forgotten(&self, run: &Run, is_recent: bool) {
         self.recorder.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(1);
-        if self.forgetting_log.admits(self.clock.now()) {
+        if is_recent {
+            self.recorder
+                .counter(&names::FORGOTTEN_RECENT_JOB_IDS, &[])
+                .increment(1);
+            if self.recent_ids_log.admits(self.clock.now()) {
+                warn!(
+                    key = &*run.spec.key,
+                    once = run.job.once.as_deref(),
+                    succeeded = rfc3339(run.unix_seconds),
+                    "--protected-ids-per-key-max or --protected-ids-max reached; evicted a job ID that was used within \
+                     the last day, so the job can run again"
+                );
+            }
+        } else if self.forgetting_log.admits(self.clock.now()) {
             info!(
                 key = &*run.spec.key,
                 once = run.job.once.as_deref(),

@@ -74,6 +74,7 @@ impl Recorder {
         }
         self.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(0);
         self.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(0);
+        self.counter(&names::FORGOTTEN_RECENT_JOB_IDS, &[]).increment(0);
         self.counter(&names::TAKEOVERS, &[]).increment(0);
         for reason in Reason::ALL {
             self.counter(&names::ERRORS, &[reason.name()]).increment(0);

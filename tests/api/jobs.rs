@@ -4,6 +4,7 @@ mod causes;
 mod earlier_store;
 mod forget;
 mod history;
+mod protection;
 mod unknown_results;
 
 use std::sync::Arc;

@@ -104,7 +104,12 @@ fn min_hold_continues_after_a_restart() {
 
 #[test]
 fn the_history_selects_entries_and_names_its_gaps() {
-    let server = start(&["--shards=1", "--job-keys-max=2", "--runs-per-key-max=3"]);
+    let server = start(&[
+        "--shards=1",
+        "--job-keys-max=2",
+        "--runs-per-key-max=3",
+        "--protected-ids-max=0",
+    ]);
     for (key, command, status) in [("a/1", "false", 1), ("a/2", "true", 0)] {
         check(&server, &format!("lock {key} {command}"), status);
     }

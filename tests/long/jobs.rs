@@ -123,6 +123,7 @@ async fn ids_are_bounded() {
     let limits = [
         format!("--ids-per-key-max={ids_per_key}"),
         format!("--job-ids-max={}", count / 10),
+        format!("--protected-ids-max={}", count / 10 * 4),
     ];
     let server = start_with(dir.path(), keys_max, &limits);
     print_usage("empty", &server, dir.path());

@@ -212,7 +212,7 @@ pub enum ForceReply {
     NotFound,
 }
 
-/// Why a command was rejected. A rejected command has no effect.
+/// Why a command was rejected. A rejected command changes no lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The owner already holds the key, and the request uses [`SameOwner::Refuse`](crate::types::SameOwner::Refuse).
@@ -242,6 +242,13 @@ pub enum Refusal {
     TooManyClaims {
         /// The maximum number of claims per hold.
         limit: u32,
+    },
+    /// The job has a new `once` ID, and pinned IDs leave no room for it (R7).
+    TooManyJobIds {
+        /// The number of the key's pinned IDs.
+        pinned: usize,
+        /// True if the key has reached its own ceiling, and false if its shard has.
+        is_key_full: bool,
     },
     /// A retry with a higher attach number has superseded this attempt (C1).
     Superseded,

@@ -1,4 +1,4 @@
-//! Jobs: requests whose holds are recorded as runs, and which can be skipped because of earlier runs (rules R1 to R6).
+//! Jobs: requests whose holds are recorded as runs, and which can be skipped because of earlier runs (rules R1 to R7).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -52,6 +52,10 @@ pub struct Run {
     pub members: Vec<Arc<str>>,
     /// The latest correction by an operator (R5).
     pub correction: Option<Arc<Correction>>,
+    /// For a success with a `once` ID: the key's days of use when the ID was last requested (R7).
+    pub days: DaysOfUse,
+    /// True if the ID caused a skip on a later day, so that no ceiling ends its protection (R7).
+    pub is_pinned: bool,
 }
 
 impl Run {
@@ -71,6 +75,8 @@ impl Run {
             revoked: None,
             members: Vec::new(),
             correction: None,
+            days: DaysOfUse::default(),
+            is_pinned: false,
         }
     }
 
@@ -84,6 +90,25 @@ impl Run {
     #[must_use]
     pub fn is_binding(&self) -> bool {
         self.is_success() && self.job.has_conditions()
+    }
+
+    /// Returns true for a success with a `once` ID that no operator has cleared.
+    #[must_use]
+    pub fn has_id(&self) -> bool {
+        self.is_success() && self.job.once.is_some()
+    }
+
+    /// Returns the Unix time at which the run ended or, if its ID caused a skip on a later day, at which the latest
+    /// such day started.
+    #[must_use]
+    pub fn last_requested(&self) -> u64 {
+        self.unix_seconds.max(self.days.latest())
+    }
+
+    /// Returns true if the run ended, or its ID was requested, less than a day before this Unix time.
+    #[must_use]
+    pub fn is_recent_at(&self, unix_seconds: u64) -> bool {
+        unix_seconds.saturating_sub(self.last_requested()) < DAY_SECONDS
     }
 
     /// Returns true for a successful run that was not stopped, and whose `once` ID no operator has cleared.
@@ -106,6 +131,42 @@ impl Run {
             Some(correction) => &correction.requested,
             None => &self.job,
         }
+    }
+}
+
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+/// How long an unused key keeps its IDs protected. This covers a monthly job that starts a few days late.
+const IDLE_SECONDS_MAX: u64 = 35 * DAY_SECONDS;
+
+/// The Unix times at which a key's last three days of use started, latest first, or zero where there was none (R7).
+///
+/// A day starts with the first use after the previous day's 24 hours. With calendar days, one pass over a list of IDs
+/// would count twice if it crossed midnight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DaysOfUse(pub [u64; 3]);
+
+impl DaysOfUse {
+    pub(crate) fn latest(self) -> u64 {
+        let Self([latest, ..]) = self;
+        latest
+    }
+
+    pub(crate) fn with_use_at(self, unix_seconds: u64) -> Self {
+        let Self([latest, previous, _]) = self;
+        if unix_seconds.saturating_sub(latest) < DAY_SECONDS {
+            return self;
+        }
+        Self([unix_seconds, latest, previous])
+    }
+
+    /// Returns the Unix time at which the protection of an ID ends unless its key is used again. The latest day does
+    /// not count as a day without a request, because the request may still come.
+    pub(crate) fn protection_end(self, requested: u64, latest_run: u64) -> u64 {
+        let Self([latest, _, oldest]) = self;
+        if requested < oldest {
+            return 0;
+        }
+        latest.max(latest_run).saturating_add(IDLE_SECONDS_MAX)
     }
 }
 
@@ -196,16 +257,20 @@ pub struct JobRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunLimits {
-    /// Bound: keys with a [binding](Run::is_binding) run. Other keys have a separate budget of the same size, so they
-    /// cannot evict these.
+    /// Bound: keys with a [binding](Run::is_binding) run but no protected ID. Keys without a binding run have a
+    /// separate budget of the same size, so they cannot evict these.
     pub keys_max: usize,
     /// Bound: recent runs per key. Older runs are evicted, except for successes with a `once` ID, corrected runs, the
     /// latest success and the success with the highest `sequence`.
     pub runs_per_key_max: usize,
-    /// Bound: successful runs with a `once` ID, per key. Corrected runs count too.
+    /// Bound: successful runs with an unprotected `once` ID, per key. Corrected runs count too.
     pub ids_per_key_max: usize,
     /// Bound: like `ids_per_key_max`, but across all keys, and not counting each key's recent runs.
     pub ids_max: usize,
+    /// Bound: protected IDs per key (R7).
+    pub protected_per_key_max: usize,
+    /// Bound: protected IDs across all keys, plus `runs_per_key_max` for each key that has one.
+    pub protected_max: usize,
     /// True if every owner name starts with its client's identity and a `/`. Runs are then evicted from the identity
     /// that uses the most of the budget.
     pub has_identities: bool,
@@ -218,6 +283,8 @@ impl Default for RunLimits {
             runs_per_key_max: 20,
             ids_per_key_max: 1_000,
             ids_max: 100_000,
+            protected_per_key_max: 10_000,
+            protected_max: 400_000,
             has_identities: false,
         }
     }
@@ -225,7 +292,8 @@ impl Default for RunLimits {
 
 impl RunLimits {
     /// Divides the limits among `shards` shards. Keys are not distributed evenly, so each shard gets headroom above its
-    /// share: five standard deviations for keys, and one key's worth of IDs.
+    /// share: five standard deviations for keys, and one key's worth of unprotected IDs. Protected IDs get none, so
+    /// that their memory does not depend on the number of shards.
     #[must_use]
     pub fn for_one_of(self, shards: usize) -> Self {
         let share = self.keys_max.div_ceil(shards);
@@ -235,6 +303,7 @@ impl RunLimits {
         Self {
             keys_max,
             ids_max,
+            protected_max: self.protected_max.div_ceil(shards),
             ..self
         }
     }

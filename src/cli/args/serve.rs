@@ -196,7 +196,7 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000), help_heading = "Limits", hide_short_help = true)]
     pub runs_per_key_max: u32,
-    /// Maximum number of successful `--once` IDs retained per key, up to 10000. Over the limit, the oldest ID is
+    /// Maximum number of unprotected `--once` IDs retained per key, up to 10000. Over the limit, the oldest ID is
     /// evicted and can run again.
     #[arg(
         long,
@@ -206,7 +206,7 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000), help_heading = "Limits", hide_short_help = true)]
     pub ids_per_key_max: u32,
-    /// Maximum number of successful `--once` IDs retained across all keys, in addition to each key's latest runs. Each
+    /// Maximum number of unprotected `--once` IDs retained across all keys, in addition to each key's latest runs. Each
     /// shard gets a share of the limit. Beyond it, the shard evicts the oldest ID of the identity with the most IDs.
     #[arg(
         long,
@@ -216,6 +216,26 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=100_000_000), help_heading = "Limits", hide_short_help = true)]
     pub job_ids_max: u32,
+    /// Maximum number of `--once` IDs per key that are protected from eviction because jobs may still request them, up
+    /// to 100000. A key that is full of IDs that jobs request again on later days rejects new IDs.
+    #[arg(
+        long,
+        env = "TICKETLOCK_PROTECTED_IDS_PER_KEY_MAX",
+        value_name = "NUMBER",
+        default_value = "10000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000), help_heading = "Limits", hide_short_help = true)]
+    pub protected_ids_per_key_max: u32,
+    /// Maximum number of protected `--once` IDs across all keys, divided evenly among the shards. Each key with such
+    /// IDs also uses `--runs-per-key-max` of it. 0 disables protection.
+    #[arg(
+        long,
+        env = "TICKETLOCK_PROTECTED_IDS_MAX",
+        value_name = "NUMBER",
+        default_value = "400000"
+    )]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=100_000_000), help_heading = "Limits", hide_short_help = true)]
+    pub protected_ids_max: u32,
     #[command(flatten)]
     pub limits: LimitArgs,
 }

@@ -442,6 +442,8 @@ fn options(args: &ServeArgs) -> ServerOptions {
     options.overdue_after = args.overdue_after.iter().cloned().collect();
     options.runs.ids_per_key_max = args.ids_per_key_max as usize;
     options.runs.ids_max = args.job_ids_max as usize;
+    options.runs.protected_per_key_max = args.protected_ids_per_key_max as usize;
+    options.runs.protected_max = args.protected_ids_max as usize;
     options.runs.keys_max = args.job_keys_max as usize;
     options.runs.runs_per_key_max = args.runs_per_key_max as usize;
     options

@@ -74,7 +74,7 @@ impl MonitoredJobs {
     /// Returns the state of a job, or `None` if it is not monitored. `rules` is the state machine of the key's shard.
     pub(in crate::service) fn read(&self, key: &str, rules: &Rules, store: &dyn Store) -> Option<MonitoredJob> {
         let listed = self.update(key, rules)?;
-        let failure = rules.runs_of(key).iter().rfind(|run| run.is_failure());
+        let failure = rules.failures_of(key).next_back();
 
         // The store persists when the job was first listed, so that restarts cannot hide a job that never runs.
         let listed_at = store.monitored_since(key).unwrap_or(listed.added);
@@ -95,9 +95,8 @@ impl MonitoredJobs {
     fn update(&self, key: &str, rules: &Rules) -> Option<ListedJob> {
         let mut by_key = self.by_key.lock();
         let listed = by_key.get_mut(key)?;
-        let runs = rules.runs_of(key);
-        if !runs.is_empty() {
-            let success = runs.iter().rfind(|run| run.has_finished_its_work());
+        if !rules.runs_of(key).is_empty() {
+            let success = rules.job_record(key).latest_success;
             listed.seen_success = success.map(|run| run.unix_seconds);
         }
         Some(*listed)

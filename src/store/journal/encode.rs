@@ -397,7 +397,10 @@ fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
     if let Some(notice) = &run.revoked {
         write_notice(fields, 12, notice);
     }
-    fields
+    for start in run.days.0 {
+        fields.number(13, start);
+    }
+    fields.number(14, run.is_pinned)
 }
 
 fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {

@@ -448,6 +448,12 @@ pub(super) struct WireRun {
     pub(super) correction: Option<WireCorrection>,
     #[prost(message, optional, tag = "12")]
     pub(super) revoked: Option<WireNotice>,
+    /// The key's days of use, latest first, without trailing zeros. A version that ignores this field and the next
+    /// drops them when it rewrites the record. The ID then counts as last requested at `unix_seconds`.
+    #[prost(uint64, repeated, packed = "false", tag = "13")]
+    pub(super) days: Vec<u64>,
+    #[prost(bool, tag = "14")]
+    pub(super) is_pinned: bool,
 }
 
 /// Additional data about the ticket in a change, which earlier versions may ignore.

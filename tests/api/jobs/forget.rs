@@ -118,11 +118,12 @@ async fn a_correction_needs_its_permission_and_is_audited() {
 
 #[tokio::test]
 async fn a_key_remembers_more_ids_than_runs() {
-    let site = Site::start("runs-per-key-max = 3\nids-per-key-max = 6");
+    let site = Site::start("runs-per-key-max = 3\nids-per-key-max = 2\nprotected-ids-per-key-max = 4");
     for id in 0..7 {
         site.run(once("job", "ann", &format!("customer{id}")), Success).await;
     }
     assert_eq!(site.metric("ticketlock_forgotten_job_ids_total").await, 1.0);
+    assert_eq!(site.metric("ticketlock_forgotten_recent_job_ids_total").await, 1.0);
     wait_until_async("the forgotten id is logged", async || site.log().contains("customer0")).await;
     let site = site.restart();
     for id in 1..7 {
@@ -134,7 +135,8 @@ async fn a_key_remembers_more_ids_than_runs() {
 /// Goal: the identity that has the most keys, or the most ids, makes room, although those of the other one are older.
 #[tokio::test]
 async fn one_identity_cannot_erase_the_successes_of_another() {
-    let site = Site::with_tokens("shards = 1\njob-keys-max = 10\njob-ids-max = 6\nruns-per-key-max = 3");
+    let limits = "shards = 1\njob-keys-max = 10\njob-ids-max = 6\nruns-per-key-max = 3\nprotected-ids-max = 0";
+    let site = Site::with_tokens(limits);
     for day in 0..5 {
         succeed_as(&site, "team", "nightly", &day.to_string()).await;
     }

@@ -132,6 +132,12 @@
 //!   corrected run, even after the key moves to another partition.
 //! - **R6** Any other job that ends without a run is recorded as a *miss*, with its cause. Misses never evict skips. A
 //!   retry replaces the miss recorded for the same request.
+//! - **R7** A successful `once` ID is *protected* until its key has been used on two later days without a request for
+//!   it, or has been idle for 35 days. R1 neither counts nor evicts a protected ID or its key. An ID that causes a skip
+//!   on a later day is also *pinned*, if it fits under the ceilings on protected IDs per key and per shard. At a
+//!   ceiling, an unpinned ID loses its protection: the oldest of the largest key of the largest identity. If pinned IDs
+//!   alone fill a ceiling, new IDs of the key are rejected; for the shard's ceiling, only if the key has at least
+//!   `ids_per_key_max` of them.
 //!
 //! ## Freezes
 //!
@@ -181,6 +187,7 @@
 //! | T9 | `revokes.rs` |
 //! | C3 | `deadlocks.rs` |
 //! | R6 | `jobs/records.rs` |
+//! | R7 | `jobs/protection.rs`, `jobs/protection_model.rs`, `jobs/workload.rs` |
 //! | S1, S2, S3 | `unsynced.rs` |
 //!
 //! # Files
@@ -195,6 +202,8 @@
 //! | `state/freeze_index.rs` | freeze lookup by key | F1 |
 //! | `state/pool_state.rs` | free pool members | M3 |
 //! | `state/run_memory.rs`, `fair_budget.rs` | run history and eviction | R1 |
+//! | `state/key_runs.rs` | one key's runs and their indexes | R1, R7 |
+//! | `state/protection_budget.rs` | the shard's ceiling on protected IDs | R7 |
 //! | `state/skip_memory.rs` | recent skips and misses per key | R4, R6 |
 //! | `state/unlock_memory.rs` | recent unlocks by token | C4 |
 //! | `rules/misses.rs` | recording misses | R6 |
@@ -215,6 +224,7 @@
 //! | `rules/token_unlocks.rs` | detached locks and third-party unlocks | G7, C4 |
 //! | `rules/runs.rs` | recording runs | R1 |
 //! | `rules/jobs.rs` | skipping jobs | Q6, R2 to R4 |
+//! | `rules/protected_ids.rs` | renewing the protection of IDs, and rejecting new ones | R7 |
 //! | `rules/recover.rs` | rebuilding a shard from its records | T4 |
 //! | `rules/extras.rs` | revoke deadlines and other data persisted alongside the records | T4, T9 |
 //! | `rules/unsynced.rs` | steps that need no fsync, and the pause after a power loss | S1 to S3 |

@@ -299,11 +299,18 @@ impl ShardHarness {
             match extra {
                 Extra::Ticket(extras) => assert!(of_tickets.insert(index, extras).is_none()),
                 Extra::Delete(number) => assert!(self.extra_records.remove(&number).is_some()),
-                _ => assert!(
+                _ => match (
                     self.extra_records
-                        .insert(extra.inserted_number().unwrap(), extra)
-                        .is_none()
-                ),
+                        .insert(extra.inserted_number().unwrap(), extra.clone()),
+                    extra,
+                ) {
+                    (None, _) => {}
+                    (Some(Extra::PutRun(earlier)), Extra::PutRun(run)) => {
+                        let is_renewal = run.token == earlier.token && run.days > earlier.days;
+                        assert!(is_renewal, "a run may only be overwritten on a later day (R7)");
+                    }
+                    (Some(earlier), _) => panic!("{earlier:?} was overwritten"),
+                },
             }
         }
 

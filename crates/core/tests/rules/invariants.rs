@@ -32,6 +32,8 @@ proptest! {
             limits.keys_max = 1;
             limits.runs_per_key_max = 2;
             limits.ids_per_key_max = 1;
+            limits.protected_per_key_max = 1;
+            limits.protected_max = 3;
         });
 
         for (number, operation) in (1..).zip(&operations) {

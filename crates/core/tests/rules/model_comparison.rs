@@ -183,6 +183,7 @@ impl Comparison {
                 Refusal::RequestIdRequired => "id required",
                 Refusal::QueueFull { .. } => "full",
                 Refusal::TooManyClaims { .. } => "claims",
+                Refusal::TooManyJobIds { .. } => "job ids",
                 Refusal::Superseded => "superseded",
             })
         };

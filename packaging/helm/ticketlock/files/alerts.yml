@@ -310,7 +310,14 @@ groups:
         annotations:
           summary: "Job {{ $labels.job_key }} is overdue"
           description: "Run `ticketlock history {{ $labels.job_key }}` to see whether it failed, was skipped or never started."
-      # Forgotten ids raise no alert, because each regular job reaches ids-per-key-max in the end.
+      # Older IDs raise no alert, because every recurring job eventually reaches ids-per-key-max.
+      - alert: TicketlockRecentJobIdsForgotten
+        expr: sum by (job, instance) (increase(ticketlock_forgotten_recent_job_ids_total[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is evicting job IDs that are less than a day old"
+          description: "Those jobs can run again. The server log names the key. Raise protected-ids-per-key-max or protected-ids-max."
       - alert: TicketlockJobsForgotten
         expr: sum by (job, instance) (increase(ticketlock_forgotten_job_keys_total[1h])) > 0
         labels:

@@ -301,6 +301,8 @@ fn every_field_is_written() {
         revoked: Some(wire_notice()),
         members: vec!["a".into(), "b".into()],
         correction: Some(wire_correction()),
+        days: vec![7, 6, 5],
+        is_pinned: true,
     };
     check_round_trip(&WireChange {
         put_run: Some(Box::new(run)),

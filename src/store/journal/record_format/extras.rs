@@ -137,6 +137,8 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
         members,
         correction,
         revoked,
+        days,
+        is_pinned,
     } = wire;
 
     let spec = spec.ok_or_else(|| missing("spec"))?;
@@ -154,6 +156,10 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
     run.members = members.into_iter().map(Into::into).collect();
     run.correction = correction.map(correction_from_wire);
     run.revoked = revoked.map(notice_from_wire).map(Arc::new);
+    for (start, stored) in run.days.0.iter_mut().zip(days) {
+        *start = stored;
+    }
+    run.is_pinned = is_pinned;
     Ok(Extra::PutRun(Arc::new(run)))
 }
 

@@ -210,6 +210,8 @@ fn run(number: u64) -> Arc<Run> {
     run.unix_seconds = UNIX_SECONDS;
     run.follows_gap = true;
     run.is_stopped = true;
+    run.days.0 = [UNIX_SECONDS, UNIX_SECONDS - 100_000, 0];
+    run.is_pinned = true;
     run.members = vec!["staging".into()];
     run.correction = Some(Arc::new(correction));
     Arc::new(run)

@@ -3,10 +3,11 @@
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use crate::control::Notice;
 use crate::job::{Correction, Forget, Job, Run};
-use crate::shard::state::run_memory::highest_success;
+use crate::shard::state::key_runs::KeyRuns;
 use crate::shard::{Shard, Step};
 use crate::types::Time;
 
@@ -27,21 +28,24 @@ impl Shard {
                 unix_seconds: shard.unix_seconds,
                 ..Correction::default()
             };
-            let runs = shard.runs_of(key).to_vec();
+            let runs = affected_runs(shard.runs.of_key(key), what);
             shard.correct(&runs, what, &correction, step);
-            corrected_run(shard.runs_of(key), what).cloned()
+            corrected_run(shard.runs.of_key(key), what).cloned()
         })
     }
 
     /// Imports runs from the partition that previously owned their keys. If this shard still has a run from before it
-    /// handed the key over, it keeps the version that skips fewer jobs. Appends a step like [`Shard::apply_into`].
+    /// handed the key over, it keeps the version that skips fewer jobs, with the later of the two protections (R7).
+    /// Appends a step like [`Shard::apply_into`].
     pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             for run in runs {
-                let mut of_key = shard.runs_of(&run.spec.key).iter();
-                let known = of_key.find(|known| known.token == run.token);
-                if known.is_none_or(|known| is_more_permissive(&run.job, &known.job)) {
-                    shard.put_run(Run::clone(run), step);
+                let merged = match shard.runs.of_key(&run.spec.key).get(run.token) {
+                    Some(known) => merge(known, run),
+                    None => Some(Run::clone(run)),
+                };
+                if let Some(merged) = merged {
+                    shard.put_run(merged, step);
                 }
             }
             for key in BTreeSet::from_iter(runs.iter().map(|run| &run.spec.key)) {
@@ -53,25 +57,30 @@ impl Shard {
     /// Applies each lowered `sequence` to the key's earlier runs as well. The partition that made the correction may
     /// already have evicted some of them, and so could not correct them.
     fn propagate_lowered_sequences(&mut self, key: &str, step: &mut Step) {
+        // A correction with a number at least as high as that of a later one has nothing left to lower.
+        let mut lowest = u64::MAX;
         for position in (0..self.runs_of(key).len()).rev() {
-            let runs = self.runs_of(key);
-            if let Some(correction) = runs[position].correction.clone()
-                && let Some(number) = lowered_sequence(&runs[position])
+            let run = &self.runs_of(key)[position];
+            if let Some(correction) = run.correction.clone()
+                && let Some(number) = lowered_sequence(run)
+                && number < lowest
             {
-                let earlier = runs[..position].to_vec();
-                self.correct(&earlier, &Forget::Above(number), &correction, step);
+                lowest = number;
+                let what = Forget::Above(number);
+                let mut earlier = affected_runs(self.runs.of_key(key), &what);
+                earlier.retain(|other| other.token < run.token);
+                self.correct(&earlier, &what, &correction, step);
             }
         }
     }
 
-    /// Persists a corrected version of each successful run that `what` applies to.
+    /// Persists a corrected version of each of these runs, which `what` must apply to.
     fn correct(&mut self, runs: &[Arc<Run>], what: &Forget, correction: &Correction, step: &mut Step) {
-        for run in runs.iter().filter(|run| run.is_success()) {
+        for run in runs {
             let mut job = Job::clone(&run.job);
             match what {
-                Forget::Once(id) if job.once.as_ref() == Some(id) => job.once = None,
-                Forget::Above(number) if job.sequence > Some(*number) => job.sequence = Some(*number),
-                Forget::Once(_) | Forget::Above(_) => continue,
+                Forget::Once(_) => job.once = None,
+                Forget::Above(number) => job.sequence = Some(*number),
             }
 
             let mut corrected = Run::clone(run);
@@ -85,16 +94,35 @@ impl Shard {
     }
 }
 
-/// Returns the latest run that has been corrected as `what` describes.
-fn corrected_run<'a>(runs: &'a [Arc<Run>], what: &Forget) -> Option<&'a Arc<Run>> {
+/// Returns the successful runs that `what` would change.
+fn affected_runs(runs: &KeyRuns, what: &Forget) -> Vec<Arc<Run>> {
     match what {
-        Forget::Once(id) => {
-            let has_cleared_id =
-                |run: &&Arc<Run>| run.job.once.is_none() && run.requested_job().once.as_ref() == Some(id);
-            runs.iter().rfind(has_cleared_id)
-        }
-        Forget::Above(number) => highest_success(runs).filter(|run| lowered_sequence(run) == Some(*number)),
+        Forget::Once(id) => runs.requested_as(id).filter(|run| run.has_id()).cloned().collect(),
+        Forget::Above(number) => runs.successes_above(*number).cloned().collect(),
     }
+}
+
+/// Returns the latest run that has been corrected as `what` describes.
+fn corrected_run<'a>(runs: &'a KeyRuns, what: &Forget) -> Option<&'a Arc<Run>> {
+    match what {
+        Forget::Once(id) => runs.requested_as(id).find(|run| !run.has_id()),
+        Forget::Above(number) => runs
+            .highest_success()
+            .filter(|run| lowered_sequence(run) == Some(*number)),
+    }
+}
+
+/// Combines two versions of the same run. Returns `None` if `imported` adds nothing to `known`.
+fn merge(known: &Run, imported: &Run) -> Option<Run> {
+    let is_corrected = is_more_permissive(&imported.job, &known.job);
+    let is_requested_later = imported.days > known.days;
+    let conditions = if is_corrected { imported } else { known };
+    let protection = if is_requested_later { imported } else { known };
+    (is_corrected || is_requested_later).then(|| Run {
+        days: protection.days,
+        is_pinned: protection.is_pinned,
+        ..conditions.clone()
+    })
 }
 
 /// Returns the run's `sequence` if an operator has lowered it.

@@ -117,7 +117,7 @@ impl Shard {
             }
         }
 
-        self.runs.restore(runs);
+        self.runs.restore(runs, unix_time.as_secs());
         self.freezes.update_index();
         for (number, pool) in pools {
             let releases = releases.remove(&pool.key).unwrap_or_default();

@@ -7,7 +7,6 @@ use crate::cause::{Cause, Winner, WinnerState};
 use crate::job::{Job, Run, Skip};
 use crate::output::Obstacle;
 use crate::record::Extra;
-use crate::shard::state::run_memory::highest_success;
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, RefusedReason, Time};
@@ -48,18 +47,25 @@ impl Shard {
     /// Checks whether a new job must be skipped. If so, records the skip and returns the cause: an earlier run, or a
     /// waiter or holder with a higher `sequence`.
     pub(crate) fn skip_new_job(&mut self, spec: &Arc<LockSpec>, job: &Arc<Job>, step: &mut Step) -> Option<Arc<Cause>> {
-        let cause =
-            skip_cause_from_runs(self.runs_of(&spec.key), job).or_else(|| self.find_higher_sequence(&spec.key, job))?;
-        let cause = Arc::new(cause);
+        let runs = self.runs.of_key(&spec.key);
+        let done = job.once.as_ref().and_then(|id| runs.success_of(id)).cloned();
+        let from_runs = skip_cause(job, done.as_ref(), runs.highest_success());
+        let cause = Arc::new(from_runs.or_else(|| self.find_higher_sequence(&spec.key, job))?);
+
         // Do not record a retry. Its first attempt was either already recorded as a skip, or is the successful run
         // itself.
         let skipped = self.skips_of(&spec.key).iter().map(|skip| &skip.spec);
-        let mut earlier = skipped.chain(self.runs_of(&spec.key).iter().map(|run| &run.spec));
+        let recent = runs.recent(self.runs.limits().runs_per_key_max);
+        let own_runs = recent.iter().chain(&done).chain(runs.highest_success());
+        let mut earlier = skipped.chain(own_runs.map(|run| &run.spec));
         let is_same = |other: &Arc<LockSpec>| other.request_id == spec.request_id && other.owner == spec.owner;
         let is_retry = spec.request_id.is_some() && earlier.any(is_same);
         if !is_retry {
             let skip = Skip::new(Arc::clone(spec), Arc::clone(job), Arc::clone(&cause));
             self.record_skip(skip, step);
+        }
+        if let Some(done) = &done {
+            self.protect_requested_id(done, step);
         }
         Some(cause)
     }
@@ -107,7 +113,10 @@ impl Shard {
     /// Returns the cause for skipping a waiting job, if a successful run on its key has made it obsolete.
     fn check_waiter(&self, index: TicketIndex) -> Option<Cause> {
         let ticket = &self.tickets[index];
-        skip_cause_from_runs(self.runs_of(&ticket.spec.key), ticket.job.as_ref()?)
+        let job = ticket.job.as_ref()?;
+        let runs = self.runs.of_key(&ticket.spec.key);
+        let done = job.once.as_ref().and_then(|id| runs.success_of(id));
+        skip_cause(job, done, runs.highest_success())
     }
 
     /// Dismisses the waiters whose jobs this successful run has made obsolete. Only the first `WAITERS_CHECKED_MAX` are
@@ -116,7 +125,7 @@ impl Shard {
         let mut obsolete = Vec::new();
         for (index, waiter) in self.keys[key].queue.iter(&self.tickets).take(WAITERS_CHECKED_MAX) {
             if let Some(job) = &waiter.job
-                && skip_cause_from_runs(core::slice::from_ref(success), job).is_some()
+                && skip_cause(job, Some(success), Some(success)).is_some()
             {
                 obsolete.push(index);
             }
@@ -191,15 +200,17 @@ impl Shard {
     }
 }
 
-/// Returns the cause for skipping `job`, if one of these runs makes it obsolete (R2, R3).
-fn skip_cause_from_runs(runs: &[Arc<Run>], job: &Job) -> Option<Cause> {
-    if job.once.is_some()
-        && let Some(done) = runs.iter().rfind(|run| run.is_success() && run.job.once == job.once)
+/// Returns the cause for skipping `job`, if the successful run `done` has its ID (R2), or the successful run `highest`
+/// has a higher `sequence` (R3).
+fn skip_cause(job: &Job, done: Option<&Arc<Run>>, highest: Option<&Arc<Run>>) -> Option<Cause> {
+    if let Some(done) = done
+        && job.once.is_some()
+        && done.job.once == job.once
     {
         return Some(Cause::Done(Winner::of_run(done)));
     }
     let sequence = job.sequence?;
-    let highest = highest_success(runs)?;
+    let highest = highest?;
     if highest.job.sequence? <= sequence {
         return None;
     }

@@ -91,6 +91,7 @@ impl Shard {
         }
 
         self.check_capacity(&request.spec)?;
+        self.check_job_id(request, step)?;
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
@@ -137,6 +138,7 @@ impl Shard {
         }
 
         self.check_capacity(&request.spec)?;
+        self.check_job_id(request, step)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             self.record_busy(request, step);
             return Ok(self.would_wait_result(request, Some(obstacle)));
@@ -183,6 +185,15 @@ impl Shard {
     fn check_job(&mut self, request: &Request, step: &mut Step) -> Option<Arc<Cause>> {
         let job = request.options.job.as_ref()?;
         self.skip_new_job(&request.spec, job, step)
+    }
+
+    /// Rejects the request if it is a job whose `once` ID cannot be retained (R7).
+    #[inline]
+    fn check_job_id(&mut self, request: &Request, step: &mut Step) -> Result<(), Refusal> {
+        match &request.options.job {
+            Some(job) => self.check_room_for_id(&request.spec.key, job, step),
+            None => Ok(()),
+        }
     }
 
     /// Sends a single, final event to the stream of a request that has no ticket.

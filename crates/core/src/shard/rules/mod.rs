@@ -14,6 +14,7 @@ mod lease;
 mod lock;
 mod lock_delay;
 mod misses;
+mod protected_ids;
 mod recover;
 mod release_step;
 mod runs;

@@ -10,7 +10,6 @@ use crate::options::RequestOptions;
 use crate::output::EffectDetails;
 use crate::record::{Extra, TicketEnd};
 use crate::shard::state::TicketIndex;
-use crate::shard::state::run_memory::{highest_success, latest_success};
 use crate::shard::{Shard, Step};
 use crate::types::{Outcome, OutcomeStatus};
 
@@ -41,7 +40,12 @@ impl Shard {
     /// Returns a key's retained runs, oldest first.
     #[must_use]
     pub fn runs_of(&self, key: &str) -> &[Arc<Run>] {
-        self.runs.of_key(key)
+        self.runs.of_key(key).all()
+    }
+
+    /// Returns a key's retained runs that failed, oldest first.
+    pub fn failures_of(&self, key: &str) -> impl DoubleEndedIterator<Item = &Arc<Run>> {
+        self.runs.of_key(key).failures()
     }
 
     /// Like [`Shard::runs_of`], but yields the runs of each key with this prefix.
@@ -61,20 +65,19 @@ impl Shard {
     pub fn runs_forgotten_until(&self, runs: &[Arc<Run>]) -> Option<u64> {
         // The most recent runs are retained regardless of their result, so there are no gaps among them.
         let first_of_latest = runs.get(runs.len().saturating_sub(self.runs.limits().runs_per_key_max))?;
-        let has_gap = runs.iter().any(|run| run.follows_gap);
+        let has_gap = self.runs.of_key(&first_of_latest.spec.key).has_gap();
         has_gap.then_some(first_of_latest.unix_seconds)
     }
 
     /// Returns a summary of a key's job history.
     #[must_use]
     pub fn job_record(&self, key: &str) -> JobRecord {
-        let runs = self.runs_of(key);
+        let runs = self.runs.of_key(key);
         let skips = self.skips_of(key);
-        let ids = runs.iter().filter(|run| run.is_success() && run.job.once.is_some());
         JobRecord {
-            latest_success: latest_success(runs).cloned(),
-            highest: highest_success(runs).cloned(),
-            ids: ids.count(),
+            latest_success: runs.latest_success().cloned(),
+            highest: runs.highest_success().cloned(),
+            ids: runs.id_count(),
             latest_skip: skips.last().cloned(),
             skips: skips.len(),
         }
@@ -164,19 +167,24 @@ impl Shard {
     ) {
         let ticket = &self.tickets[index];
         let key = Arc::clone(&ticket.spec.key);
-        let run = Run {
+        let earlier = self.runs.of_key(&key);
+        let mut run = Run {
             ticket: ticket.id,
             token: ticket.hold().token,
             unix_seconds: self.unix_seconds,
-            follows_gap: match self.runs_of(&key) {
+            follows_gap: match earlier.all() {
                 [] => self.runs.is_full(),
-                runs => runs.iter().any(|earlier| earlier.follows_gap),
+                _ => earlier.has_gap(),
             },
             is_stopped: interruption.is_stopped,
             revoked: interruption.revoked,
             members: self.members_of(&key, ticket.hold().token, ticket.hold().permit_slot),
             ..Run::new(Arc::clone(&ticket.spec), job, end.clone())
         };
+        // A failure does not count as use of the key. It can abort a pass before the other IDs are requested (R7).
+        if run.has_id() {
+            run.days = earlier.days().with_use_at(self.unix_seconds);
+        }
         let run = self.put_run(run, step);
 
         let mut details = EffectDetails::default();
@@ -198,7 +206,7 @@ impl Shard {
     pub(crate) fn put_run(&mut self, mut run: Run, step: &mut Step) -> Arc<Run> {
         run.number = self.next_number(step);
         let run = Arc::new(run);
-        let replaced = self.runs.insert(Arc::clone(&run));
+        let replaced = self.runs.insert(Arc::clone(&run), self.unix_seconds);
         let deleted = replaced.map(|earlier| Extra::Delete(earlier.number));
         self.write_extra_records(deleted.into_iter().chain([Extra::PutRun(Arc::clone(&run))]), step);
         run
@@ -212,7 +220,7 @@ impl Shard {
         forgotten.extend(self.runs.remove_excess_id());
         for run in &forgotten {
             self.mark_gap(&run.spec.key, step);
-            if run.is_success() && run.job.once.is_some() {
+            if run.has_id() {
                 details.forgotten_ids.push(Arc::clone(run));
             }
         }

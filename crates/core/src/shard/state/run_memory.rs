@@ -1,28 +1,41 @@
-//! The run history of each key, and the policy for evicting runs that exceed the limits (rule R1).
+//! The run history of all keys, and the limits on it (rules R1, R7).
+//!
+//! A ceiling on protected IDs never evicts a run. It only ends an ID's protection, and the ordinary limits then decide
+//! how long the run lasts. That decision is not persisted, because `restore` can make it again.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use crate::command::Refusal;
 use crate::job::{Run, RunLimits};
 use crate::shard::state::fair_budget::{Age, FairBudget, Usage};
+use crate::shard::state::key_runs::KeyRuns;
+use crate::shard::state::protection_budget::{Protection, ProtectionBudget};
+
+/// Bound: how many IDs lose their protection at a time for each of the possible reasons. The rest follow with later
+/// requests.
+const UNPROTECTED_AT_ONCE_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct RunMemory {
     limits: RunLimits,
-    /// Each key's runs, sorted by token.
-    by_key: BTreeMap<Arc<str>, Vec<Arc<Run>>>,
+    by_key: BTreeMap<Arc<str>, KeyRuns>,
+    /// Stands in for any key without runs.
+    empty: KeyRuns,
     budgets: Budgets,
 }
 
+/// Invariant: each key is in exactly one of the first three budgets.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Budgets {
-    /// The keys with a binding run (see `is_binding`). They have their own budget, so that other keys cannot evict
-    /// them.
+    /// The keys with a protected ID.
+    protected: ProtectionBudget,
+    /// The keys with a binding run. They have their own budget, so that other keys cannot evict them.
     binding_keys: FairBudget,
     other_keys: FairBudget,
-    /// The older runs that are retained only for their `once` ID or correction (see `has_id_or_correction`).
+    /// The older runs that are retained only for an unprotected ID or a correction.
     ids: FairBudget,
 }
 
@@ -36,86 +49,128 @@ impl RunMemory {
         self.budgets = self.count_budgets();
     }
 
-    pub(crate) fn of_key(&self, key: &str) -> &[Arc<Run>] {
-        self.by_key.get(key).map_or(&[], Vec::as_slice)
+    pub(crate) fn of_key(&self, key: &str) -> &KeyRuns {
+        self.by_key.get(key).unwrap_or(&self.empty)
     }
 
     pub(crate) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [Arc<Run>]> {
         let from_prefix = self.by_key.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let matching = from_prefix.take_while(move |(key, _)| key.starts_with(prefix));
-        matching.map(|(_, runs)| runs.as_slice())
+        matching.map(|(_, runs)| runs.all())
     }
 
-    /// Returns true if either key budget is full, so keys may have been evicted.
+    /// Returns true if keys may have been evicted. Keys with a protected ID count too, because they may have been in
+    /// `binding_keys` when it was full.
     pub(crate) fn is_full(&self) -> bool {
-        let keys_max = self.limits.keys_max;
-        self.budgets.binding_keys.total() >= keys_max || self.budgets.other_keys.total() >= keys_max
+        let binding_keys = self.budgets.binding_keys.total() + self.budgets.protected.key_count();
+        binding_keys.max(self.budgets.other_keys.total()) >= self.limits.keys_max
     }
 
     /// Adds the runs loaded from a store, which can be in any order.
-    pub(crate) fn restore(&mut self, runs: Vec<Arc<Run>>) {
+    pub(crate) fn restore(&mut self, mut runs: Vec<Arc<Run>>, unix_seconds: u64) {
+        runs.sort_unstable_by_key(|run| run.token);
         for run in runs {
-            self.by_key.entry(Arc::clone(&run.spec.key)).or_default().push(run);
+            self.by_key.entry(Arc::clone(&run.spec.key)).or_default().insert(run);
         }
         for runs in self.by_key.values_mut() {
-            runs.sort_by_key(|run| run.token);
+            limit_protection(runs, &self.limits, unix_seconds, usize::MAX);
         }
         self.budgets = self.count_budgets();
+        self.enforce_shard_ceiling(usize::MAX);
     }
 
-    /// Adds a run without enforcing the limits. If it replaces a run with the same token, returns the old run.
-    pub(crate) fn insert(&mut self, run: Arc<Run>) -> Option<Arc<Run>> {
-        self.change(&Arc::clone(&run.spec.key), |runs| {
-            match runs.binary_search_by_key(&run.token, |other| other.token) {
-                Ok(position) => Some(core::mem::replace(&mut runs[position], run)),
-                Err(position) => {
-                    runs.insert(position, run);
-                    None
-                }
+    /// Adds a run without evicting any. If it replaces a run with the same token, returns the old run.
+    pub(crate) fn insert(&mut self, run: Arc<Run>, unix_seconds: u64) -> Option<Arc<Run>> {
+        let key = Arc::clone(&run.spec.key);
+        let limits = self.limits;
+        let replaced = self.change(&key, |runs| {
+            let replaced = runs.insert(run);
+            limit_protection(runs, &limits, unix_seconds, UNPROTECTED_AT_ONCE_MAX);
+            replaced
+        });
+        self.expire_protection(unix_seconds);
+        self.enforce_shard_ceiling(UNPROTECTED_AT_ONCE_MAX);
+        replaced
+    }
+
+    /// Ends the expired protection of some IDs of one key, so that keys without requests free their part of the
+    /// ceiling.
+    pub(crate) fn expire_protection(&mut self, unix_seconds: u64) {
+        if let Some(key) = self.budgets.protected.next_expired(unix_seconds).cloned() {
+            self.change(&key, |runs| runs.expire(unix_seconds, UNPROTECTED_AT_ONCE_MAX));
+        }
+    }
+
+    fn enforce_shard_ceiling(&mut self, count_max: usize) {
+        for _ in 0..count_max {
+            if self.budgets.protected.total() <= self.limits.protected_max {
+                return;
             }
-        })
+            let Some(key) = self.budgets.protected.next_victim().cloned() else {
+                return;
+            };
+            self.change(&key, KeyRuns::unprotect_oldest_unpinned);
+        }
     }
 
-    /// Evicts the key's oldest evictable run (see `evictable_positions`), if any. Runs that satisfy
-    /// `has_id_or_correction` are spared unless the key exceeds `ids_per_key_max`.
+    /// Returns true if one more pinned ID of this key fits under both ceilings.
+    pub(crate) fn can_pin(&self, key: &str) -> bool {
+        let pinned = self.of_key(key).pinned_count();
+        let added = amount_of(pinned + 1, &self.limits) - amount_of(pinned, &self.limits);
+        pinned < self.limits.protected_per_key_max
+            && self.budgets.protected.pinned_total() + added <= self.limits.protected_max
+    }
+
+    /// Returns the error for a new ID of this key, if pinned IDs leave no room for it. A key with few pinned IDs is not
+    /// the reason why its shard is full, and the ordinary limits have room for its new ID.
+    pub(crate) fn refusal_of_new_id(&self, key: &str) -> Option<Refusal> {
+        let pinned = self.of_key(key).pinned_count();
+        let limits = &self.limits;
+        let is_key_full = pinned >= limits.protected_per_key_max;
+        let is_large = pinned >= limits.ids_per_key_max.max(limits.runs_per_key_max);
+        let is_protection_on = limits.protected_per_key_max > 0 && limits.protected_max > 0;
+        let is_refused = is_protection_on && (is_key_full || (is_large && !self.can_pin(key)));
+        is_refused.then_some(Refusal::TooManyJobIds { pinned, is_key_full })
+    }
+
+    /// Evicts the key's oldest evictable run, if any. Unprotected IDs are spared unless the key exceeds
+    /// `ids_per_key_max`.
     pub(crate) fn remove_excess_run(&mut self, key: &Arc<str>) -> Option<Arc<Run>> {
         let runs = self.of_key(key);
-        let ids = runs.iter().filter(|run| has_id_or_correction(run)).count();
-        let has_too_many_ids = ids > self.limits.ids_per_key_max;
-        let position = evictable_positions(runs, &self.limits)
-            .find(|&old| !has_id_or_correction(&runs[old]) || has_too_many_ids)?;
-        Some(self.change(key, |runs| runs.remove(position)))
+        let token = runs.excess_run(self.limits.runs_per_key_max, self.limits.ids_per_key_max)?;
+        self.change(key, |runs| runs.remove(token))
     }
 
-    /// Evicts one run that is retained only for its ID, if the shard exceeds `ids_max`.
+    /// Evicts one run that is retained only for an unprotected ID, if the shard exceeds `ids_max`.
     pub(crate) fn remove_excess_id(&mut self) -> Option<Arc<Run>> {
         if self.budgets.ids.total() <= self.limits.ids_max {
             return None;
         }
         let key = Arc::clone(self.budgets.ids.next_victim(|_| true)?);
-        let position = evictable_id_positions(self.of_key(&key), &self.limits).next()?;
-        Some(self.change(&key, |runs| runs.remove(position)))
+        let (oldest, _) = self.of_key(&key).evictable_ids(self.limits.runs_per_key_max)?;
+        let token = oldest.token;
+        self.change(&key, |runs| runs.remove(token))
     }
 
-    /// Evicts all runs of one other key, if the budget that `key` belongs to exceeds `keys_max`.
+    /// Evicts all runs of one other key without protected IDs, if there are more than `keys_max` keys of the same kind
+    /// as `key`.
     pub(crate) fn remove_excess_key(&mut self, key: &str) -> Option<Vec<Arc<Run>>> {
-        let is_binding = is_binding(self.of_key(key));
+        let is_binding = self.of_key(key).is_binding();
         let budget = self.budgets.of_keys(is_binding);
         if budget.total() <= self.limits.keys_max {
             return None;
         }
         let victim = Arc::clone(budget.next_victim(|other| other != key)?);
-        Some(self.change(&victim, core::mem::take))
+        Some(self.change(&victim, core::mem::take).all().to_vec())
     }
 
     /// Applies `change` to a key's runs, and updates the key's budget usage.
-    fn change<T>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut Vec<Arc<Run>>) -> T) -> T {
+    fn change<T>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut KeyRuns) -> T) -> T {
         let runs = self.by_key.entry(Arc::clone(key)).or_default();
-        self.budgets.update(runs, &self.limits, FairBudget::remove);
+        self.budgets.remove(runs, &self.limits);
         let result = change(runs);
-        self.budgets
-            .update(runs, &self.limits, |budget, usage| budget.add(key, usage));
-        if runs.is_empty() {
+        self.budgets.add(key, runs, &self.limits);
+        if runs.all().is_empty() {
             self.by_key.remove(key);
         }
         result
@@ -124,22 +179,31 @@ impl RunMemory {
     fn count_budgets(&self) -> Budgets {
         let mut budgets = Budgets::default();
         for (key, runs) in &self.by_key {
-            budgets.update(runs, &self.limits, |budget, usage| budget.add(key, usage));
+            budgets.add(key, runs, &self.limits);
         }
         budgets
     }
 
-    /// Panics unless the budgets match the runs.
+    /// Panics unless the indexes and budgets match the runs.
     pub(crate) fn check_invariants(&self) {
-        for runs in self.by_key.values() {
-            let is_sorted = runs.is_sorted_by(|one, next| one.token < next.token);
-            assert!(
-                is_sorted && !runs.is_empty(),
-                "internal error: a key's list of runs is empty or not sorted"
-            );
-        }
+        self.by_key.values().for_each(KeyRuns::check_invariants);
         assert_eq!(self.budgets, self.count_budgets());
     }
+}
+
+/// Ends the protection of a key's IDs if it has expired, and then while the key exceeds its ceiling.
+fn limit_protection(runs: &mut KeyRuns, limits: &RunLimits, unix_seconds: u64, count_max: usize) {
+    runs.expire(unix_seconds, count_max);
+    let excess = runs.protected_count().saturating_sub(limits.protected_per_key_max);
+    for _ in 0..excess.min(count_max) {
+        runs.unprotect_oldest_unpinned();
+    }
+}
+
+/// Returns how much of `protected_max` a key with this many protected IDs uses. The key pays for its recent runs too,
+/// because it no longer counts toward `keys_max`.
+fn amount_of(ids: usize, limits: &RunLimits) -> usize {
+    if ids == 0 { 0 } else { ids + limits.runs_per_key_max }
 }
 
 impl Budgets {
@@ -151,9 +215,45 @@ impl Budgets {
         }
     }
 
-    /// Calls `update` for each budget that one key's runs use. The usage is charged to the identity of the latest run.
-    fn update(&mut self, runs: &[Arc<Run>], limits: &RunLimits, update: impl Fn(&mut FairBudget, &Usage)) {
-        let Some(latest) = runs.last() else { return };
+    fn add(&mut self, key: &Arc<str>, runs: &KeyRuns, limits: &RunLimits) {
+        let Some(usage) = KeyUsage::of(runs, limits) else {
+            return;
+        };
+        match &usage.protection {
+            Some(protection) => self.protected.add(key, protection),
+            None => self.of_keys(runs.is_binding()).add(key, &usage.key),
+        }
+        if let Some(ids) = &usage.ids {
+            self.ids.add(key, ids);
+        }
+    }
+
+    fn remove(&mut self, runs: &KeyRuns, limits: &RunLimits) {
+        let Some(usage) = KeyUsage::of(runs, limits) else {
+            return;
+        };
+        match &usage.protection {
+            Some(protection) => self.protected.remove(protection),
+            None => self.of_keys(runs.is_binding()).remove(&usage.key),
+        }
+        if let Some(ids) = &usage.ids {
+            self.ids.remove(ids);
+        }
+    }
+}
+
+/// What one key uses of the budgets. It is charged to the identity of the latest run.
+struct KeyUsage {
+    protection: Option<Protection>,
+    /// Applies only if there is no `protection`.
+    key: Usage,
+    ids: Option<Usage>,
+}
+
+impl KeyUsage {
+    /// Returns `None` for a key without runs.
+    fn of(runs: &KeyRuns, limits: &RunLimits) -> Option<Self> {
+        let latest = runs.all().last()?;
         let identity = match latest.spec.owner.split_once('/') {
             Some((identity, _)) if limits.has_identities => Arc::from(identity),
             _ => Arc::default(),
@@ -167,47 +267,18 @@ impl Budgets {
             amount,
         };
 
-        update(self.of_keys(is_binding(runs)), &usage(latest, 1));
-        let mut old_ids = evictable_id_positions(runs, limits);
-        if let Some(oldest) = old_ids.next() {
-            update(&mut self.ids, &usage(&runs[oldest], 1 + old_ids.count()));
-        }
+        let key = usage(latest, 1);
+        let protection = runs.next_expiry().map(|expiry| Protection {
+            identity: Arc::clone(&identity),
+            age: key.age,
+            expiry,
+            amount: amount_of(runs.protected_count(), limits),
+            pinned_amount: amount_of(runs.pinned_count(), limits),
+            minutes: runs.unpinned_minutes(),
+            is_small: runs.id_count() <= limits.runs_per_key_max,
+        });
+        let evictable = runs.evictable_ids(limits.runs_per_key_max);
+        let ids = evictable.map(|(oldest, count)| usage(oldest, count));
+        Some(Self { protection, key, ids })
     }
-}
-
-/// Returns true if any of these runs can cause later jobs to be skipped, or has a correction. If a correction were
-/// evicted, moving the key to another partition could restore the uncorrected success.
-fn is_binding(runs: &[Arc<Run>]) -> bool {
-    runs.iter().any(|run| run.is_binding() || has_id_or_correction(run))
-}
-
-/// Returns true if a run is retained even when it is no longer among its key's most recent runs: a success with a
-/// `once` ID, or a corrected run, because the key's previous partition may still have the uncorrected copy.
-fn has_id_or_correction(run: &Run) -> bool {
-    (run.is_success() && run.job.once.is_some()) || run.correction.is_some()
-}
-
-/// Returns the successful run with the highest `sequence`. In a tie, the latest run wins.
-pub(crate) fn highest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
-    let numbered = runs.iter().filter(|run| run.is_success() && run.job.sequence.is_some());
-    numbered.max_by_key(|run| run.job.sequence)
-}
-
-pub(crate) fn latest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
-    runs.iter().rfind(|run| run.has_finished_its_work())
-}
-
-/// Returns the indexes of the evictable runs, oldest first. The most recent runs are never evictable. Neither are the
-/// latest success, the latest success with a `once` ID and the success with the highest `sequence`, because a series of
-/// failures must not let an earlier job or an older deployment run again.
-fn evictable_positions<'a>(runs: &'a [Arc<Run>], limits: &RunLimits) -> impl Iterator<Item = usize> + use<'a> {
-    let latest_once = runs.iter().rfind(|run| run.is_success() && run.job.once.is_some());
-    let kept = [latest_once, latest_success(runs), highest_success(runs)];
-    let old_count = runs.len().saturating_sub(limits.runs_per_key_max.max(1));
-    let is_kept = move |run: &Arc<Run>| kept.iter().flatten().any(|other| Arc::ptr_eq(other, run));
-    (0..old_count).filter(move |&position| !is_kept(&runs[position]))
-}
-
-fn evictable_id_positions<'a>(runs: &'a [Arc<Run>], limits: &RunLimits) -> impl Iterator<Item = usize> + use<'a> {
-    evictable_positions(runs, limits).filter(|&position| has_id_or_correction(&runs[position]))
 }

@@ -11,11 +11,12 @@ use ticketlock_core::types::{LockSpec, OutcomeStatus};
 use super::{once, run, run_as};
 use crate::harness::ShardHarness;
 
-/// Returns a shard that keeps one latest run of each key, and whose owners have identities.
+/// Returns a shard that keeps one latest run of each key and protects no IDs, and whose owners have identities.
 fn harness_with(change: impl FnOnce(&mut RunLimits)) -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
     harness.change_run_limits(|limits| {
         limits.runs_per_key_max = 1;
+        limits.protected_max = 0;
         limits.has_identities = true;
         change(limits);
     });
@@ -57,8 +58,9 @@ fn forgotten_ids(harness: &ShardHarness) -> usize {
 }
 
 #[test]
-fn a_key_remembers_a_thousand_ids() {
+fn a_key_remembers_a_thousand_unprotected_ids() {
     let mut harness = ShardHarness::new(Config::default());
+    harness.change_run_limits(|limits| limits.protected_max = 0);
     for id in 0..1_000 {
         assert!(run(&mut harness, "k", once(&id.to_string())));
     }
@@ -186,7 +188,7 @@ fn skips_have_limits_of_their_own() {
 
 #[test]
 fn the_memory_follows_a_lower_limit() {
-    let mut harness = ShardHarness::new(Config::default());
+    let mut harness = harness_with(|_| {});
     for number in 0..100 {
         if number == 40 {
             harness.set_run_limits(10, 1);

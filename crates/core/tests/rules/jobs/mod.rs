@@ -3,7 +3,10 @@
 
 mod corrections;
 mod memory;
+mod protection;
+mod protection_model;
 mod records;
+mod workload;
 
 use std::sync::Arc;
 use std::time::Duration;
