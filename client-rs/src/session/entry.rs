@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::known_end::KnownEnd;
 use crate::Error;
 use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus};
@@ -116,6 +115,14 @@ pub(super) struct Hold {
     pub revoke_at: Option<Duration>,
     /// Whichever of those two ends a callback has to stop for first. Boxed, because few locks have one.
     pub known_end: Option<Box<KnownEnd>>,
+}
+
+/// A deadline that no renewal can extend.
+pub(super) struct KnownEnd {
+    pub reason: LostReason,
+    /// On the client's clock, counted from the arrival of the server's message.
+    pub at: Duration,
+    pub margin: Duration,
 }
 
 /// What the caller knows about its request.

@@ -5,17 +5,9 @@
 
 use std::time::Duration;
 
-use super::entry::{Hold, LockEntry, LockObserver};
+use super::entry::{Hold, KnownEnd, LockEntry, LockObserver};
 use super::margin::margin_of;
 use crate::types::LostReason;
-
-/// A deadline that no renewal can extend.
-pub(super) struct KnownEnd {
-    reason: LostReason,
-    /// On the client's clock, counted from the arrival of the server's message.
-    at: Duration,
-    margin: Duration,
-}
 
 impl Hold {
     /// Records that the server will end the lock for `reason` after `left`, unless another end's margin starts earlier.
