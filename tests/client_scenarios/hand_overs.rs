@@ -19,29 +19,46 @@ pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
     let store = format!("file:{}", folder.path().join("store").display());
     let server = ServerProcess::start_with(&store, "127.0.0.1:0");
     let mut agent = Agent::start(language, &server.endpoint);
-    let working = agent.ask("lock working working 600000 - once=today", "granted");
-    let passed = agent.ask("lock passed passed 600000 - once=today detach", "detached");
+    let working = agent.ask("lock working working 600000 - record_run", "granted");
+    let passed = agent.ask("lock passed passed 600000 - record_run detach", "detached");
     unlock_by_command(&server, "working", &working);
     unlock_by_command(&server, "passed", &passed);
 
-    let reported = agent.ask("lock reported reported 600000 - once=today detach", "detached");
+    let reported = agent.ask("lock reported reported 600000 - record_run detach", "detached");
     agent.ask(&format!("unlock_token reported reported {reported}"), "released");
 
-    let crashed = agent.ask("lock crashed crashed 600000 - once=today", "granted");
-    let left = agent.ask("lock left left 600000 - once=today detach", "detached");
+    let crashed = agent.ask("lock crashed crashed 600000 - record_run", "granted");
+    let left = agent.ask("lock left left 600000 - record_run detach", "detached");
     drop(agent);
     let server = server.kill_and_restart(&store);
     unlock_by_command(&server, "crashed", &crashed);
     unlock_by_command(&server, "left", &left);
 
-    let mut next = Agent::start(Language::Rust, &server.endpoint);
-    for key in ["working", "crashed"] {
-        next.ask(&format!("lock {key} {key} 30000 - once=today"), "granted");
+    for (key, result) in [
+        ("working", "failed"),
+        ("crashed", "failed"),
+        ("passed", "succeeded"),
+        ("reported", "succeeded"),
+        ("left", "succeeded"),
+    ] {
+        let history = String::from_utf8(server.run(&["history", key]).stdout).expect("text");
+        assert!(history.lines().any(|line| line.starts_with(result)), "{key}: {history}");
     }
-    for key in ["passed", "reported", "left"] {
-        let reason = next.ask(&format!("lock {key} {key} 30000 - once=today"), "refused");
-        assert_eq!(reason, "ALREADY_DONE");
-    }
+}
+
+/// A success would make other hosts skip the job, so somebody has to report it.
+pub fn a_detached_job_with_an_id_needs_an_outcome(language: Language) {
+    let server = ServerProcess::start();
+    let mut agent = Agent::start(language, &server.endpoint);
+    let unreported = agent.ask("lock unreported a 600000 - once=today detach", "detached");
+    let unlocked = server.run(&["unlock", "a", "--token", &unreported]);
+    assert_eq!(unlocked.status.code(), Some(64), "{unlocked:?}");
+    agent.ask("lock again a 30000 - once=today", "granted");
+
+    let reported = agent.ask("lock reported b 600000 - once=today detach", "detached");
+    agent.ask(&format!("unlock_token reported b {reported}"), "released");
+    let reason = agent.ask("lock needless b 30000 - once=today", "refused");
+    assert_eq!(reason, "ALREADY_DONE");
 }
 
 pub fn a_lost_lock_is_not_detached(language: Language) {

@@ -301,6 +301,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_lock_is_left_to_another_process,
     only_a_confirmed_lock_is_detached,
     only_a_detached_job_succeeds_by_its_token,
+    a_detached_job_with_an_id_needs_an_outcome,
     a_lost_lock_is_not_detached,
     a_repeated_unlock_knows_who_has_released,
     a_paused_deployment_does_not_become_the_newest,
