@@ -18,7 +18,7 @@ use crate::operator::Operator;
 use crate::plan::{JOB_FAILED, Plan, SKIP_CODE};
 use crate::program::{Line, Program};
 use crate::record::{Answer, Fault, Hold, Journey, LOSS_MESSAGE, Unlock};
-use crate::site::UNAVAILABLE;
+use crate::site::{UNAVAILABLE, has_lacked_outcome};
 use crate::table::TABLE;
 use crate::traveller::{Interface, Traveller};
 
@@ -34,6 +34,7 @@ const UNHEARD_MS: u64 = 300;
 /// `ticketlock lock` prints one of these if it has not released its lock as usual.
 const WARNINGS: [&str; 3] = [LOSS_MESSAGE, "failed to release", "no server acknowledged"];
 const LOST: i32 = 76;
+const USAGE: i32 = 64;
 /// The words in which the command names the reasons for refusals and losses.
 const REFUSALS: [(&str, &str); 5] = [
     ("has already succeeded", "ALREADY_DONE"),
@@ -371,12 +372,14 @@ impl Guide<'_> {
         let (step, outcome) = match self.has("failure") {
             true => ("unlock_failed", "FAILURE"),
             false if random.u32(..3) == 0 => ("unlock_succeeded", "SUCCESS"),
+            false if self.journey.plan.depends_on_runs() && random.bool() => ("unlock_succeeded", "SUCCESS"),
+            false if self.journey.plan.depends_on_runs() => ("unlock", "FAILURE"),
             false => ("unlock", "SUCCESS"),
         };
         let sent_at = now();
         let (code, _) = self.run_step(step);
         let answer = match code {
-            Some(0) => Some((now(), Answer::Unlocked)),
+            Some(0 | USAGE) => Some((now(), Answer::Unlocked)),
             Some(LOST) => Some((now(), Answer::NotHeld)),
             _ => None,
         };
@@ -396,8 +399,14 @@ impl Guide<'_> {
         let output = output.expect("the command runs");
         let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         self.note(now(), format!("{} {}{}", output.status, printed.trim(), errors.trim()));
-        if !matches!(output.status.code(), Some(0 | LOST | UNAVAILABLE)) {
-            self.journey.malfunction = Some(format!("the step {step} was refused"));
+        let lacks_outcome = step == "unlock" && self.journey.plan.depends_on_runs();
+        let is_expected = match output.status.code() {
+            Some(LOST | UNAVAILABLE) => true,
+            _ if lacks_outcome => has_lacked_outcome(&output),
+            code => code == Some(0),
+        };
+        if !is_expected {
+            self.journey.malfunction = Some(format!("the step {step} has ended with {}", output.status));
         }
         (output.status.code(), printed.into_owned())
     }

@@ -10,7 +10,7 @@ use crate::clock::{now, pause};
 use crate::json::{is_set, list, number, text, texts};
 use crate::plan::{KEY_NAMES, Keys, MISTYPED_BY, Plan};
 use crate::record::{Act, REVOKE_WITHIN, Read, Round, Waiter};
-use crate::site::{Site, describe};
+use crate::site::{Site, describe, has_lacked_outcome};
 use crate::table::{Action, TABLE, Values};
 
 /// The start of the reasons for all actions. Programs that are told of an action print it.
@@ -75,7 +75,7 @@ impl Operator<'_> {
         let output = self.site.run(&arguments);
         act.answered_at = now();
 
-        act.has_succeeded = output.status.success();
+        act.has_succeeded = output.status.success() || has_lacked_outcome(&output);
         act.story.push((act.sent_at, describe(&arguments, &output)));
         let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         act.printed_ticket = number(&printed, "/ticket");

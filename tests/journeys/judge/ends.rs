@@ -10,7 +10,8 @@ pub const RULE: &str = "the history has the true reason";
 const SERVER_REFUSALS: [&str; 3] = ["ALREADY_DONE", "REPLACED", "REVOKED"];
 const SERVER_LOSSES: [&str; 4] = ["EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD"];
 /// With one of these words in its story, the job of a command can have ended before it got a SIGTERM.
-const OTHER_ENDS: [&str; 3] = ["finished", LOSS_MESSAGE, "requested release of the lock"];
+const OTHER_ENDS: [&str; 3] = ["finished", LOSS_MESSAGE, REVOKE_MESSAGE];
+const REVOKE_MESSAGE: &str = "requested release of the lock";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for journey in &round.journeys {
@@ -113,11 +114,19 @@ fn differs_from_loss(round: &Round, journey: &Journey, hold: &Hold, entry: &Hist
     if !SERVER_LOSSES.contains(&told) || told == entry.reason {
         return None;
     }
+    // The command stops its job before the deadline of a revoke. If it then unlocks, the history has to name the revoke.
+    let has_given_way =
+        told == "REVOKED" && journey.plan.interface == Interface::Command && journey.was_told(REVOKE_MESSAGE);
+    if has_given_way && entry.event == "released" {
+        let is_named = entry.revoke.is_some() || round.allows("unlock_by_token", round.has_foreign_unlock(entry));
+        return (!is_named).then_some("the command has stopped for a revoke, but the history does not say so");
+    }
+
     // Programs on the API report what the server has said. With a re-entry, that is about one of their two claims.
     let is_from_server = match journey.plan.interface.is_api() {
         true if journey.plan.reenters() => return None,
         true => true,
-        false => told == "REVOKED",
+        false => told == "REVOKED" && !has_given_way,
     };
     (!round.allows("own_clock", !is_from_server)).then_some("the program has lost the lock for another reason")
 }

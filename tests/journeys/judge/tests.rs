@@ -463,6 +463,29 @@ fn a_revoke_ends_a_lock_neither_early_nor_late() {
 }
 
 #[test]
+fn a_command_that_gives_way_names_its_revoke() {
+    let mut round = success("always").with_act(1, "revoke", |_| {});
+    let message = "operator requested release of the lock within 1s".to_owned();
+    round.last_journey().story.push((time(1, 200), message));
+    round.last_hold().unlock = None;
+    round.last_hold().loss = Some("REVOKED".to_owned());
+    round.last_entry().outcome = "FAILURE".to_owned();
+    round.last_entry().revoke = notice("revoke");
+    check(round, ends::RULE, |round| round.last_entry().revoke = None);
+}
+
+#[test]
+fn a_detached_job_does_not_succeed_without_an_outcome() {
+    let round = Round::default().with_success(1, &["once", "detach"], 0);
+    let mut round = round.with_act(2, "unlock_holder", |act| act.token = Some(1));
+    round.last_hold().unlock = None;
+    round.last_entry().outcome = "FAILURE".to_owned();
+    check(round, unlocks::OUTCOME, |round| {
+        round.last_entry().outcome = "SUCCESS".to_owned()
+    });
+}
+
+#[test]
 fn a_stopped_run_names_its_revoke() {
     for revoke in [None, notice("another")] {
         let mut round = success("always").with_act(1, "revoke", |_| {});

@@ -5,7 +5,7 @@ use super::holders::is_excused_by_power_loss;
 use crate::record::{Act, Answer, HistoryEntry, Hold, Journey, Round};
 
 pub const LOSS: &str = "a holder can tell its own unlock from that of somebody else";
-pub const OUTCOME: &str = "only a detached lock succeeds by its token alone";
+pub const OUTCOME: &str = "only a detached lock that is no job succeeds by its token alone";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for (journey, hold) in round.holds() {
@@ -65,6 +65,7 @@ fn can_record(round: &Round, act: &Act, journey: &Journey, hold: Option<&Hold>, 
     let plan = &journey.plan;
     match (act.name, outcome) {
         ("unlock_as_success", "SUCCESS") | ("unlock_as_failure", "FAILURE") => true,
+        ("unlock_holder", _) if plan.depends_on_runs() => outcome == "FAILURE",
         ("unlock_holder", "SUCCESS") => {
             let may_lack_stream =
                 plan.has("lease") || plan.has("no_wait") || plan.reenters() || round.is_disturbed(journey);

@@ -337,3 +337,12 @@ fn address(server: &ServerProcess) -> SocketAddr {
     let address = server.endpoint.trim_start_matches("http://");
     address.parse().expect("an address")
 }
+
+/// Returns true if `ticketlock unlock` has released a job as a failure, because it was given no outcome.
+pub fn has_lacked_outcome(output: &Output) -> bool {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let says_so =
+        errors.contains("released without a success") || printed.get("outcome_was_required") == Some(&true.into());
+    says_so && output.status.code() == Some(64)
+}
