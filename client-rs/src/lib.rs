@@ -63,7 +63,8 @@
 //! # Logging
 //!
 //! The client emits the following [`tracing`] events under targets prefixed with `ticketlock_client`. They never
-//! include access tokens, headers or passwords.
+//! include access tokens, headers or passwords. If your application has no `tracing` subscriber, they go to the `log`
+//! crate. `env_logger` shows only errors by default, so set `RUST_LOG=warn`.
 //!
 //! | Level | Message | Fields |
 //! |---|---|---|

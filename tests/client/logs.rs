@@ -1,5 +1,7 @@
 //! Goal: the client logs each lost connection, reconnect and lost lock once, without secrets, and nothing else.
 
+use std::env;
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use ticketlock_client::Client;
 use tokio::runtime::Handle;
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
+
+use crate::blocked_logs::reconnect_and_lose_a_lock;
 
 /// All tests share one log thread, so those that block or read the log take turns.
 pub struct LogTurn {
@@ -116,5 +120,33 @@ async fn check_log(plain_streams: bool) {
     for (line, parts) in lines.iter().zip(expected) {
         assert!(parts.iter().all(|part| line.contains(part)), "{line}");
         assert!(!line.contains("Zq7secret"), "{line}");
+    }
+}
+
+/// Uses a child process, because `tracing` stops forwarding to `log` once any test has set a subscriber.
+#[tokio::test]
+async fn a_program_with_the_log_crate_gets_the_warnings() {
+    const IS_CHILD: &str = "LOGS_WITH_ENV_LOGGER";
+    if env::var_os(IS_CHILD).is_some() {
+        env_logger::init();
+        let client = reconnect_and_lose_a_lock().await;
+        return client.close(test_support::PATIENCE).await.expect("closed");
+    }
+
+    let mut child = Command::new(env::current_exe().expect("the test program"));
+    child.args([
+        "--exact",
+        "logs::a_program_with_the_log_crate_gets_the_warnings",
+        "--nocapture",
+    ]);
+    let output = child
+        .env(IS_CHILD, "1")
+        .env("RUST_LOG", "warn")
+        .output()
+        .expect("it runs");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{log}");
+    for warning in ["connection lost", "lock lost key=\"k\""] {
+        assert_eq!(log.matches(warning).count(), 1, "{log}");
     }
 }
