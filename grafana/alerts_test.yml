@@ -18,6 +18,8 @@ tests:
         values: "0+150x80"
       - series: 'ticketlock_errors_total{job="ticketlock", instance="a", reason="DEADLINE_EXCEEDED"}'
         values: "0+150x80"
+      - series: 'ticketlock_errors_total{job="ticketlock", instance="a", reason="NOT_ACTIVE"}'
+        values: "0+150x80"
       - series: 'ticketlock_errors_total{job="ticketlock", instance="a", reason="QUEUE_FULL"}'
         values: "0+1x80"
       - series: 'process_open_fds{job="ticketlock", instance="a"}'

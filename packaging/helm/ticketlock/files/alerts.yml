@@ -354,10 +354,11 @@ groups:
           summary: "{{ $labels.instance }} is rejecting connections"
           description: "A connection limit has been reached. Each client process should use a single connection."
       # A waiter on generated stubs repeats its call after each deadline, so that is no refusal.
+      # A healthy standby redirects HTTP clients with NOT_ACTIVE.
       - alert: TicketlockRefusals
         expr: >-
           sum by (job, instance, reason) (
-            rate(ticketlock_errors_total{reason!~"INVALID_.*|LOCK_BY_SELF|SUPERSEDED|DRAINING|DEADLINE_EXCEEDED"}[5m])
+            rate(ticketlock_errors_total{reason!~"INVALID_.*|LOCK_BY_SELF|SUPERSEDED|DRAINING|DEADLINE_EXCEEDED|NOT_ACTIVE"}[5m])
           ) > 1
         for: 5m
         labels:
