@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -254,6 +254,26 @@ fn only_the_owner_can_read_secrets() {
     {
         assert!(!text.contains("tl1_") && !text.contains("tli1_"), "{text}");
     }
+}
+
+#[test]
+fn a_new_token_is_private_and_never_lost_silently() {
+    let site = Site::new("localhost");
+    let new_token = || {
+        let mut command = ticketlock_command();
+        command
+            .args(["new-token", "web", "--access"])
+            .arg(site.path("access.toml"));
+        command
+    };
+    let file = fs::File::create(site.path("token")).expect("a file");
+    file.set_permissions(fs::Permissions::from_mode(0o644))
+        .expect("changed");
+    output_of(new_token().stdout(file), 0);
+    assert_eq!(site.path("token").metadata().expect("a file").mode() & 0o777, 0o600);
+
+    let message = output_of(new_token().stdout(test_support::programs::closed_output()), 1);
+    assert_has(&message, &["failed to print the access token"]);
 }
 
 #[test]

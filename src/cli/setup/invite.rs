@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
-use rustix::fs::{FileType, Mode, fchmod, fstat};
 use ticketlock::access::edit::{AccessText, ListedToken};
 use ticketlock::access::hash;
 use ticketlock::config::values::StoreUrl;
@@ -15,6 +14,7 @@ use ticketlock_input::without_secrets;
 use super::access_file;
 use super::destination::{self, Destination};
 use super::layout::Layout;
+use super::secret_output::print_secret;
 use crate::cli::args::connection::is_forbidden;
 use crate::cli::args::setup::InviteArgs;
 use crate::cli::args::{Command, ServeArgs};
@@ -108,9 +108,7 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
         "keep the invitation secret; on the client, paste it into `ticketlock join` or set it as TICKETLOCK_INVITATION",
     );
 
-    protect_output();
-    // Unlike in other subcommands, a closed stdout is a failure, because the invitation is printed only once.
-    print_line(&invitation.to_line()).map_err(|error| {
+    print_secret(&invitation.to_line()).map_err(|error| {
         let id = id_of(&hash(&invitation.token));
         anyhow::anyhow!(
             "failed to print the invitation: {error}; revoke the invitation with --remove {id} and create a new one"
@@ -241,21 +239,6 @@ fn way_back(identity: &str, args: &InviteArgs) -> String {
         or revoke all of the identity's invitations and then invite it again: {command} --remove {separator}{}",
         shell_word(identity)
     )
-}
-
-/// If stdout is a regular file, makes it private. With `>FILE`, the shell usually creates a world-readable file.
-fn protect_output() {
-    let output = std::io::stdout();
-    let is_open_file = fstat(&output).is_ok_and(|status| {
-        let is_open = Mode::from_raw_mode(status.st_mode).intersects(Mode::RWXG | Mode::RWXO);
-        is_open && FileType::from_raw_mode(status.st_mode) == FileType::RegularFile
-    });
-    if is_open_file && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR) {
-        print_message(&format!(
-            "warning: failed to restrict the output file's permissions, so other users may be able to read the \
-             invitation: {error}"
-        ));
-    }
 }
 
 fn list(access: &AccessText) -> anyhow::Result<ExitCode> {

@@ -13,4 +13,5 @@ pub mod join;
 mod layout;
 pub mod new_token;
 mod prompt;
+mod secret_output;
 mod settings_file;

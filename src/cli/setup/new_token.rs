@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::access_file;
-use crate::cli::output::print_line;
+use super::secret_output::print_secret;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -29,6 +29,11 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
     access_file::change(&args.access, |access| {
         access.add_token(&args.identity, &token, args.expires.as_deref())
     })?;
-    print_line(&token)?;
+    print_secret(&token).map_err(|error| {
+        anyhow::anyhow!(
+            "failed to print the access token: {error}; remove the last [[token]] from {} and create a new one",
+            args.access.display()
+        )
+    })?;
     Ok(ExitCode::SUCCESS)
 }
