@@ -50,7 +50,7 @@ fn waiting_clients_see_the_holder_and_who_removed_them() {
         "echo ready >&2; exec sleep 1000",
     ];
     let (mut holder, _stderr, _) = start(&server, &hold);
-    let held = format!("held by ann, pid {} (sh -c echo ***), for ", holder.id());
+    let held = format!("held by ann, pid {} (sh), for ", holder.id());
 
     let (mut bob, stderr, line) = start(&server, &["lock", "k", "--owner", "bob", "--", "true"]);
     assert!(line.contains(&held) && line.contains("you are next"), "{line}");

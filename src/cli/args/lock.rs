@@ -244,14 +244,10 @@ pub struct LockArgs {
     /// Label to attach to the lock, visible to other users in `ticketlock show`. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
-    /// Show other users the first 200 bytes of the command line, unredacted. By default, possible secrets are replaced
-    /// with ***.
+    /// Show other users the first 200 bytes of the command line. By default, they see only the program's name.
     #[arg(long, conflicts_with = "hide_command")]
     pub show_command: bool,
-    /// Hide the command line from other users. The host and process ID are always visible.
-    ///
-    /// By default, others see the program name, option names and the names of existing files. They can also see the
-    /// first two arguments if those are lowercase words of up to 12 characters or numbers of up to 4 digits.
+    /// Hide the program's name from other users. The host and process ID are always visible.
     #[arg(long)]
     pub hide_command: bool,
     /// Print a line when the wait starts, once a minute, and when the lock is acquired. By default, a terminal shows

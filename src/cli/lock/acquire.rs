@@ -12,7 +12,6 @@ use tokio::time::{sleep, timeout};
 use super::nesting::enclosing_keys;
 use super::progress::WaitReporter;
 use super::shared_connection::ConnectionTracker;
-use super::shown_command::without_values;
 use super::supervised_command::SupervisedCommand;
 use crate::cli::args::LockArgs;
 use crate::cli::client::{Redirects, client_builder, host_name, warn_about_endpoints};
@@ -297,8 +296,11 @@ fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     if !args.detach {
         automatic.push(("pid", std::process::id().to_string()));
     }
-    if !args.detach && !args.hide_command {
-        automatic.push(("command", shown_command_line(args)));
+    if !args.detach
+        && !args.hide_command
+        && let Some(command) = shown_command(args)
+    {
+        automatic.push(("command", command));
     }
 
     for (name, value) in automatic {
@@ -312,23 +314,25 @@ fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     pairs
 }
 
-/// Returns the start of the command line for other users. Values that can be secrets are hidden, unless
-/// `--show-command` is set.
-fn shown_command_line(args: &LockArgs) -> String {
+/// Returns the program's name for other users, or the start of the command line with `--show-command`. Any argument can
+/// be a secret.
+fn shown_command(args: &LockArgs) -> Option<String> {
     let words = command_line(args);
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
-    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     let line = if args.show_command {
         words.join(" ")
     } else {
-        without_values(&words)
+        let program: &str = words.first()?;
+        // A quoted command line or a variable assignment is not a program name, and can contain a secret.
+        let is_name = !program.contains([' ', '\t', '\n', '=']) || Path::new(program).is_file();
+        is_name.then(|| program.to_owned())?
     };
     let mut line = printable(&line);
     // Remove whole characters, because a limit in bytes can be in the middle of one.
     while line.len() > SHOWN_BYTES_MAX {
         line.pop();
     }
-    line
+    Some(line)
 }
 
 /// Returns the program to run, followed by its arguments.

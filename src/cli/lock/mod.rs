@@ -10,7 +10,6 @@ pub mod progress;
 mod refusal;
 mod release;
 mod shared_connection;
-mod shown_command;
 mod supervised_command;
 
 use std::io::{IsTerminal as _, stderr};

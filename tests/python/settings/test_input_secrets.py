@@ -168,13 +168,14 @@ class InputSecretsTest(UserFilesTest):
         command = [
             "--",
             "true",
+            "swordfish",
             f"postgres://app:{PASSWORD}@host/app",
             f"--password={PASSWORD}",
         ]
         self.refused("lock", "k", "--", f"PGPASSWORD={PASSWORD}", "psql")
         self.check(0, "", "lock", "hidden", *command)
         self.search(
-            self.check(0, "true *** --password=***", "history", "hidden", "-o", "json")
+            self.check(0, '"command":"true"', "history", "hidden", "-o", "json")
         )
         self.check(0, "", "lock", "shown", "--show-command", *command)
         self.check(0, " ".join(command[1:]), "history", "shown", "-o", "json")
