@@ -1,4 +1,5 @@
-//! Goal: an invitation has the rights that its options state, or `invite` warns and names the way to take them back.
+//! Goal: an invitation has the rights that its options state, or `invite` warns and names the way to take them back. It never
+//! adds rights to earlier invitations.
 
 use ticketlock::access::hash;
 
@@ -82,12 +83,32 @@ fn a_valid_invitation_keeps_its_wider_rights() {
 }
 
 #[test]
+fn earlier_invitations_gain_no_rights() {
+    let site = Site::new("localhost");
+    site.invite("ci --prefix deploy/");
+    let earlier = site.read("access.toml");
+    for options in [
+        "--operator",
+        "--prefix deploy/ --operator",
+        "--prefix deploy/ --prefix db/",
+        "--prefix d",
+    ] {
+        let refusal = site.run(&format!("invite ci {options}"), 64);
+        assert_has(&refusal, &["would also gain permissions", "[[rule]]", "--remove ci"]);
+        assert_eq!(site.read("access.toml"), earlier);
+    }
+
+    site.run("invite --remove ci", 0);
+    assert_has(&site.invite("ci --operator").rights.concat(), &["freeze"]);
+}
+
+#[test]
 fn rights_that_outlast_their_invitation_are_reported() {
     let site = Site::new("localhost");
     let lasting = hash(&site.invite("ci --prefix deploy/").token);
     let (id, _) = lasting.split_at(8);
 
-    let shorter = site.run("invite ci --operator --expires 2999-01-01", 0);
+    let shorter = site.run("invite ci --expires 2999-01-01", 0);
     assert_has(
         &shorter,
         &["keeps these permissions after the --expires date", id, "--remove ci"],
@@ -96,7 +117,7 @@ fn rights_that_outlast_their_invitation_are_reported() {
     assert_has(&removal, &["keep all permissions", "deploy/", "--remove ci"]);
     assert!(
         !site
-            .run("invite ci --operator --expires 2999-01-01", 0)
+            .run("invite ci --prefix deploy/ --expires 2999-01-01", 0)
             .contains("warning")
     );
 }

@@ -303,10 +303,11 @@ fn changes_keep_comments_and_report_new_rights() {
     let site = Site::new("localhost");
     let own = "\u{feff}# One\r\n[[rule]] # Two\r\nidentity = 'ann'\r\n# Three\r\nallow = ['inspect'] # Four";
     site.write("access.toml", own);
-    let first = hash(&site.invite("ann").token);
+    let first = hash(&site.invite("ann --prefix a/").token);
+    site.invite("ann");
     assert_has(
-        &site.run("invite ann --prefix a/", 0),
-        &["gain permissions for keys that start with \"a/\": acquire\n"],
+        &site.run("invite ann --prefix b/", 64),
+        &["gain permissions for keys that start with \"b/\": acquire."],
     );
     assert!(!site.run("invite ann --prefix a/b", 0).contains(" gain "));
 

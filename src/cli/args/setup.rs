@@ -40,8 +40,8 @@ pub struct InitArgs {
     sudo ticketlock invite --remove ann\n\n\
     The invitation is printed as one line. Keep it secret, and pass it to `ticketlock join` or set it as \
     TICKETLOCK_INVITATION.\n\n\
-    While the identity has a valid access token, --prefix and --operator only add permissions. Once all its tokens \
-    have expired, these options replace the rules that `invite` wrote, except rules whose `allow` list you edited.")]
+    While the identity has a valid access token, --prefix and --operator cannot change its permissions. Once all its \
+    tokens have expired, these options replace the rules that `invite` wrote, except rules whose `allow` list you edited.")]
 pub struct InviteArgs {
     /// Identity of the client. It is prepended to the owner name of the client's locks.
     #[arg(required_unless_present = "list")]

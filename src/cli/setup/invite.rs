@@ -131,20 +131,21 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
     }
 
     invitation.expires = access.add_token(identity, &invitation.token, args.expires.as_deref())?;
-    let mut warnings = Vec::new();
     for prefix in &prefixes {
         let gained = access.allow(identity, prefix, args.operator)?;
         if let Some(right) = gained
             && !earlier_tokens.is_empty()
         {
-            warnings.push(format!(
-                "warning: identity {identity:?} already exists, so its existing access tokens also gain permissions \
-                 for {right}"
+            return Err(format!(
+                "identity {identity:?} already exists, so its existing access tokens would also gain permissions for \
+                 {right}. Nothing was changed. Invite a new identity instead. To widen this one deliberately, add a \
+                 [[rule]] for it to the access file, or revoke its invitations and then invite it again: {}",
+                removal_command(identity, args)
             ));
         }
     }
 
-    warnings.extend(warn_of_longer_tokens(&earlier_tokens, invitation.expires));
+    let mut warnings = Vec::from_iter(warn_of_longer_tokens(&earlier_tokens, invitation.expires));
     if !prefixes.is_empty() {
         let surplus = access.rights_beyond(identity, &prefixes, args.operator);
         for right in surplus.own {
@@ -225,8 +226,17 @@ fn warn_of_longer_tokens(tokens: &[ListedToken], end: Option<u64>) -> Option<Str
     ))
 }
 
-/// Explains how to reduce an identity's permissions, with a command that targets the same server.
+/// Explains how to reduce an identity's permissions.
 fn way_back(identity: &str, args: &InviteArgs) -> String {
+    format!(
+        "all invitations for an identity share the same permissions. To reduce the permissions, edit the access file, \
+        or revoke all of the identity's invitations and then invite it again: {}",
+        removal_command(identity, args)
+    )
+}
+
+/// Returns the command that revokes all of an identity's invitations on the same server.
+fn removal_command(identity: &str, args: &InviteArgs) -> String {
     let mut command = "ticketlock invite".to_owned();
     for (option, path) in [("dir", &args.dir), ("config", &args.config)] {
         if let Some(path) = path {
@@ -234,11 +244,7 @@ fn way_back(identity: &str, args: &InviteArgs) -> String {
         }
     }
     let separator = if identity.starts_with('-') { "-- " } else { "" };
-    format!(
-        "all invitations for an identity share the same permissions. To reduce the permissions, edit the access file, \
-        or revoke all of the identity's invitations and then invite it again: {command} --remove {separator}{}",
-        shell_word(identity)
-    )
+    format!("{command} --remove {separator}{}", shell_word(identity))
 }
 
 fn list(access: &AccessText) -> anyhow::Result<ExitCode> {
