@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail, ensure};
 use rcgen::KeyPair;
@@ -95,6 +95,10 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         server.save(for_server)?;
     }
 
+    if args.dir.is_none() && !args.renew {
+        enable_service()?;
+    }
+
     describe_authority(&layout, &new_files)?;
     print_line(&next_steps(&layout, args))?;
     Ok(ExitCode::SUCCESS)
@@ -110,6 +114,26 @@ fn service_group() -> anyhow::Result<u32> {
     group.context(
         "the ticketlock system user does not exist; install the server package, or choose a directory with --dir",
     )
+}
+
+/// Makes the packaged service start at boot. The package does not, because a host that only needs the CLI would then
+/// take its locks from a private server. A failure is only a warning, since the host may have another service manager.
+fn enable_service() -> anyhow::Result<()> {
+    let problem = match Command::new("systemctl")
+        .args(["enable", "ticketlock.service"])
+        .output()
+    {
+        Ok(output) if output.status.success() => {
+            return Ok(print_line("enabled ticketlock.service, so it starts at boot")?);
+        }
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
+        Err(error) => format!("systemctl: {error}"),
+    };
+    print_message(&format!(
+        "warning: failed to enable the service ({problem}), so it will not start at boot; run: sudo systemctl enable \
+         ticketlock"
+    ));
+    Ok(())
 }
 
 /// Returns true if the server uses a certificate from `init` that is due for renewal. The package runs this check

@@ -35,6 +35,12 @@ class MachineTest(unittest.TestCase):
         ]
         (self.root / "etc/passwd").write_text("".join(entries))
 
+        # The machine's own `systemctl` would reach its real service manager.
+        self.systemctl = self.root / "bin/systemctl"
+        self.systemctl.parent.mkdir()
+        self.systemctl.write_text('#!/bin/sh\necho "$@" >>"$0.calls"\n')
+        self.systemctl.chmod(0o755)
+
         address = f"127.0.0.1:{free_port()}"
         self.run_as("root", f"init {address}")
         self.jobs = self.run_as("root", "invite jobs --prefix jobs/")
@@ -45,7 +51,7 @@ class MachineTest(unittest.TestCase):
         self.run_as("root", "join", stdin=self.jobs)
 
     def command(self, account: str, line: str) -> list[str]:
-        script = 'mount --bind "$0/etc" /etc; umask 077; unset HOME; exec "$@"'
+        script = 'mount --bind "$0/etc" /etc; umask 077; unset HOME; PATH=$0/bin:$PATH; exec "$@"'
         on_machine = ["unshare", "--mount", "sh", "-ec", script, str(self.root)]
         number = ACCOUNTS[account]
         as_account = [
@@ -80,6 +86,16 @@ class MachineTest(unittest.TestCase):
 
     def wait_for_no_warning(self) -> None:
         wait_for("no warning", lambda: "WARNING" not in self.run_as("root", "health"))
+
+    def test_only_setting_up_the_service_enables_it(self) -> None:
+        self.run_as("root", "init --renew")
+        self.run_as("root", f"init --dir {self.root}/own localhost")
+        calls = self.systemctl.with_suffix(".calls").read_text()
+        self.assertEqual(calls, "enable ticketlock.service\n")
+
+        self.systemctl.write_text("#!/bin/sh\necho no such unit >&2; exit 1\n")
+        output = self.run_as("root", "init 127.0.0.1")
+        self.assertRegex(output, "no such unit.*sudo systemctl enable ticketlock")
 
     def test_a_holder_keeps_its_lock_through_the_renewal(self) -> None:
         for name, mode in (".", 0o750), ("access.toml", 0o600), ("server.pem", 0o400):
