@@ -113,6 +113,35 @@ fn all_problems_are_reported_at_once() {
     }
 }
 
+/// Goal: other hosts can only connect with both TLS and authentication, or with `--insecure`.
+#[test]
+fn a_remote_address_needs_tls_and_authentication() {
+    let site = crate::setup::Site::new("localhost");
+    let tls = "--tls-cert=server.pem --tls-key=server.key";
+    for (options, missing) in [
+        (String::new(), Some("TLS and authentication are")),
+        (tls.to_owned(), Some("authentication is")),
+        ("--access=access.toml".to_owned(), Some("TLS is")),
+        (format!("{tls} --access=access.toml"), None),
+        (format!("{tls} --tls-client-ca=ca.pem"), None),
+        (format!("{tls} --insecure"), None),
+    ] {
+        let mut command = ticketlock_command();
+        command.args([
+            "serve",
+            "--check-config",
+            "--store=memory:",
+            "--listen=127.0.0.1:1,0.0.0.0:2",
+        ]);
+        command.args(options.split_whitespace()).current_dir(site.path(""));
+        let message = crate::setup::output_of(&mut command, if missing.is_some() { 78 } else { 0 });
+        if let Some(missing) = missing {
+            let problem = format!("but {missing} not configured");
+            crate::running::assert_has(&message, &[&problem, "--access", "TICKETLOCK_INSECURE=true"]);
+        }
+    }
+}
+
 /// Goal: `--check-config` does not create the files that the server would write.
 #[test]
 fn a_check_writes_no_files() {

@@ -15,7 +15,7 @@ use super::limits::LimitArgs;
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:\n  \
     ticketlock serve\n  \
-    ticketlock serve --listen 0.0.0.0:8476 --tls-cert server.pem --tls-key server.key\n\n\
+    ticketlock serve --listen :8476 --tls-cert server.pem --tls-key server.key --access access.toml\n\n\
     When the server is ready, it prints a line with its addresses to standard output. To stop it, send SIGTERM or \
     SIGINT, or run `ticketlock drain`. The server notifies its clients and exits within 10 s.")]
 pub struct ServeArgs {
@@ -71,7 +71,8 @@ pub struct ServeArgs {
     /// keys.
     #[arg(long, env = "TICKETLOCK_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
-    /// Allow remote connections without TLS. Anyone on the network can then read and modify client traffic.
+    /// Allow remote connections without TLS or without authentication. Anyone on the network can then read client
+    /// traffic, or acquire and release locks.
     #[arg(long, env = "TICKETLOCK_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub insecure: bool,

@@ -272,7 +272,8 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         // The names of options have hyphens, but those of the limits have underscores.
         problems.push(problem.replace('_', "-"));
     }
-    let tls = check_tls(args, &listen.concat(), &mut problems);
+    let tls = check_tls(args, &mut problems);
+    problems.extend(check_exposure(args, &listen.concat(), tls.is_some()));
     check_files(args, &mut problems);
     check_monitored_prefixes(&args.monitored_prefixes, &mut problems);
     check_overdue_after(&args.overdue_after, &mut problems);
@@ -360,8 +361,8 @@ async fn check_addresses(args: &ServeArgs, problems: &mut Vec<String>) -> Vec<Ho
     listen
 }
 
-/// Checks the files for TLS, and returns their paths. Without TLS, only `--insecure` allows other machines to connect.
-fn check_tls(args: &ServeArgs, listen: &[SocketAddr], problems: &mut Vec<String>) -> Option<TlsFiles> {
+/// Checks the files for TLS, and returns their paths.
+fn check_tls(args: &ServeArgs, problems: &mut Vec<String>) -> Option<TlsFiles> {
     let tls = match (&args.tls_cert, &args.tls_key) {
         (Some(certificate), Some(key)) => Some(TlsFiles {
             certificate: certificate.clone(),
@@ -382,18 +383,27 @@ fn check_tls(args: &ServeArgs, listen: &[SocketAddr], problems: &mut Vec<String>
         None => {}
     }
 
-    let public = listen.iter().find(|address| !address.ip().is_loopback());
-    if let Some(address) = public
-        && tls.is_none()
-        && !args.insecure
-    {
-        problems.push(format!(
-            "--listen {address}: other hosts can reach this address, but TLS is not configured. Set --tls-cert and \
-             --tls-key, or pass --insecure if you trust this network"
-        ));
-    }
-
     tls
+}
+
+/// Returns a problem if other hosts could connect without TLS or without authentication, unless `--insecure` is set.
+fn check_exposure(args: &ServeArgs, listen: &[SocketAddr], has_tls: bool) -> Option<String> {
+    if args.insecure {
+        return None;
+    }
+    let address = listen.iter().find(|address| !address.ip().is_loopback())?;
+    let has_authentication = args.access.is_some() || args.tls_client_ca.is_some();
+    let missing = match (has_tls, has_authentication) {
+        (true, true) => return None,
+        (true, false) => "authentication is",
+        (false, true) => "TLS is",
+        (false, false) => "TLS and authentication are",
+    };
+    Some(format!(
+        "--listen {address}: other hosts can reach this address, but {missing} not configured. Set --tls-cert and \
+         --tls-key together with --access or --tls-client-ca (`ticketlock init` creates the files). Or, if you trust \
+         every host on this network, set TICKETLOCK_INSECURE=true or pass --insecure"
+    ))
 }
 
 /// Checks the access file, the settings of the file store, and the audit log.
