@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use socket2::{Domain, Socket, Type};
 use ticketlock::ServerConfig;
 use ticketlock::access::Access;
 use ticketlock::config::values::StoreUrl;
@@ -41,6 +42,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const STORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// File descriptors reserved for the store, the HTTP server and the log, so that client connections cannot use them up.
 const RESERVED_FILES: u32 = 128;
+/// The listen backlog, which must hold all clients that reconnect after a restart. The kernel caps it at `somaxconn`.
+const BACKLOG: i32 = 65_535;
 /// Bound: each monitored prefix adds about 90 series to the metrics.
 const MONITORED_PREFIXES_MAX: usize = 100;
 
@@ -99,10 +102,10 @@ async fn serve(
     let has_terminal = std::io::stderr().is_terminal();
     let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
 
-    let grpc = bind("--listen", listen).await?;
+    let grpc = bind("--listen", &args.listen, listen)?;
     let http = match &args.http {
         HttpAddress::Off => Vec::new(),
-        HttpAddress::At(address) => bind("--http", &[resolve(address).await?]).await?,
+        HttpAddress::At(address) => bind("--http", std::slice::from_ref(address), &[resolve(address).await?])?,
     };
 
     let ids = IdSource::system();
@@ -558,13 +561,17 @@ async fn resolve(address: &ListenAddress) -> anyhow::Result<HostAddresses> {
 }
 
 /// Listens on all addresses of an option. If IPv6 is disabled, a host's IPv4 addresses are enough. Any other error is
-/// fatal, because two servers could otherwise each get some addresses of one name.
-async fn bind(option: &str, hosts: &[HostAddresses]) -> anyhow::Result<Vec<TcpListener>> {
+/// fatal, because two servers could otherwise each get some addresses of one name. `hosts` has the addresses of each
+/// entry in `requested`.
+fn bind(option: &str, requested: &[ListenAddress], hosts: &[HostAddresses]) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
-    for addresses in hosts {
+    for (ListenAddress { host, port }, addresses) in requested.iter().zip(hosts) {
+        // `:PORT` includes IPv4 whatever the system's default is, unless another entry serves IPv4 on that port.
+        let serves_ipv4 = |other: &SocketAddr| other.is_ipv4() && other.port() == *port && *port != 0;
+        let is_dual_stack = host.is_empty() && !hosts.iter().flatten().any(serves_ipv4);
         let has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
         for address in addresses {
-            let error = match TcpListener::bind(address).await {
+            let error = match open_listener(*address, is_dual_stack) {
                 Ok(listener) => {
                     listeners.push(listener);
                     continue;
@@ -588,6 +595,19 @@ async fn bind(option: &str, hosts: &[HostAddresses]) -> anyhow::Result<Vec<TcpLi
         }
     }
     Ok(listeners)
+}
+
+fn open_listener(address: SocketAddr, is_dual_stack: bool) -> std::io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if is_dual_stack && address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    // Without this option, the previous process's closed connections would block the port for a minute.
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
 }
 
 fn is_ipv6_disabled() -> bool {

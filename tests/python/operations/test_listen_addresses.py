@@ -1,5 +1,6 @@
 """Goal: `--listen` and `--http` serve every usable address of a name, and never share a name with another server."""
 
+import signal
 import socket
 import tempfile
 from pathlib import Path
@@ -107,6 +108,35 @@ class ListenAddressTest(TestCase):
         run("ip", "address", "add", "2001:db8::1/128", "dev", "lo", "nodad")
         _, line = self.serve("foreign-ipv6:8476", "off")
         self.assertIn("[2001:db8::1]:8476", line)
+
+    def test_all_addresses_include_ipv4_despite_bindv6only(self) -> None:
+        Path("/proc/sys/net/ipv6/bindv6only").write_text("1")
+        self.serve(":8476", ":8477")
+        for host in "127.0.0.1", "[::1]":
+            self.assertIn("store_id", fetch(f"{host}:8476", "/v1/info"))
+            self.assertEqual(fetch(f"{host}:8477", "/healthz"), "ok\n")
+
+        self.serve("[::]:9476", "off")
+        with self.assertRaises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", 9476))
+        self.serve(":9477,0.0.0.0:9477", "off")
+
+    def test_a_burst_of_connections_waits_for_a_busy_server(self) -> None:
+        server, _ = self.serve(":8476", "off")
+        server.process.send_signal(signal.SIGSTOP)
+        self.addCleanup(server.process.send_signal, signal.SIGCONT)
+        for _ in range(800):
+            self.enterContext(socket.create_connection(("127.0.0.1", 8476), 5))
+
+    def test_a_restart_does_not_wait_for_old_connections(self) -> None:
+        for _ in range(2):
+            server, _ = self.serve(":8476", "off")
+            for host in "127.0.0.1", "::1":
+                client = self.enterContext(socket.create_connection((host, 8476)))
+                client.sendall(b"GET /v1/info HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                self.assertIn(b"200 OK", client.recv(1024))
+            server.process.kill()
+            server.process.wait()
 
     def test_both_wildcards_get_a_hint(self) -> None:
         for listen in "0.0.0.0:8476,[::]:8476", "[::]:8476,0.0.0.0:8476":
