@@ -62,7 +62,8 @@ pub struct ServerConfig {
 pub struct ServerOptions {
     /// The name that the web page shows, such as `production`. Default: none.
     pub name: String,
-    /// The address of the web page, to which the dashboard links. Default: none.
+    /// The address of the web page, to which the dashboard links. A loopback server without TLS or an access file
+    /// accepts its hostname in `Host`. Default: none.
     pub page_url: Option<String>,
     /// The prefixes of keys that get their own metrics of grants, waits and holds. Default: none.
     pub monitored_prefixes: Vec<String>,

@@ -19,6 +19,7 @@ use tower::{Layer, Service};
 use super::net::body_limits::{LimitedBody, LimitedRequest};
 use super::net::connection::{Connection, RequestConnection};
 use super::net::deadline::Deadline;
+use super::net::local_hosts::LocalHosts;
 use super::net::proxy_headers::is_from_other_site;
 use super::net::session_body_limit::limit_session;
 use crate::access::{Access, Caller};
@@ -50,6 +51,7 @@ pub struct ObserveLayer {
     telemetry: Arc<Telemetry>,
     locks: LockService,
     access: Option<Arc<Access>>,
+    local_hosts: Option<Arc<LocalHosts>>,
 }
 
 /// A service whose calls are measured and logged.
@@ -59,6 +61,7 @@ pub struct ObservedService<S> {
     telemetry: Arc<Telemetry>,
     locks: LockService,
     access: Option<Arc<Access>>,
+    local_hosts: Option<Arc<LocalHosts>>,
 }
 
 impl ObserveLayer {
@@ -70,7 +73,14 @@ impl ObserveLayer {
             telemetry,
             locks,
             access,
+            local_hosts: None,
         }
+    }
+
+    /// Restricts the `Host` header of local clients.
+    pub(super) fn with_local_hosts(mut self, hosts: Option<LocalHosts>) -> Self {
+        self.local_hosts = hosts.map(Arc::new);
+        self
     }
 }
 
@@ -83,6 +93,7 @@ impl<S> Layer<S> for ObserveLayer {
             telemetry: Arc::clone(&self.telemetry),
             locks: self.locks.clone(),
             access: self.access.clone(),
+            local_hosts: self.local_hosts.clone(),
         }
     }
 }
@@ -111,6 +122,15 @@ where
         if let Some(failure) = client.and_then(Connection::refusal) {
             // Override the reason's usual code, because clients only try another connection after `UNAVAILABLE`.
             return self.refuse(request, client, failure, Code::Unavailable);
+        }
+
+        if let Some(hosts) = &self.local_hosts
+            && let Some(failure) = hosts.check(&request)
+            && client.is_none_or(Connection::is_local)
+        {
+            // Answer with 403 even for gRPC's content type, whose errors have the status 200.
+            request.headers_mut().remove(header::CONTENT_TYPE);
+            return self.refuse(request, client, failure, Code::PermissionDenied);
         }
 
         let caller = match identify(self.access.as_ref(), &request, rpc) {

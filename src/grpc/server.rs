@@ -21,6 +21,7 @@ use super::locks::api::LockApi;
 use super::middleware::ObserveLayer;
 use super::net::admin_socket::AdminSocket;
 use super::net::connection::{Connections, Listen};
+use super::net::local_hosts::LocalHosts;
 use super::net::tls::{Tls, TlsError};
 use super::operators::admin::AdminApi;
 use super::operators::audit::AuditLog;
@@ -98,6 +99,8 @@ struct ListenerSetup {
     routes: Routes,
     /// `LockService`, if this listener serves all of it.
     locks: Option<LockServiceServer<LockApi>>,
+    /// Set if nothing else keeps web pages from using this listener.
+    local_hosts: Option<LocalHosts>,
     tls: Option<Arc<Tls>>,
     access: Option<Arc<Access>>,
 }
@@ -267,6 +270,7 @@ impl Server {
             let setup = ListenerSetup {
                 routes: socket_routes,
                 locks: None,
+                local_hosts: None,
                 tls: None,
                 access: None,
             };
@@ -275,6 +279,7 @@ impl Server {
         let setup = ListenerSetup {
             routes,
             locks: Some(locks),
+            local_hosts: self.local_hosts(&*listener),
             tls: self.tls.clone(),
             access: self.access.clone(),
         };
@@ -331,6 +336,12 @@ impl Server {
         }
     }
 
+    /// Returns the allowed `Host` names if the server relies on loopback alone to keep others out.
+    fn local_hosts(&self, listener: &dyn Listen) -> Option<LocalHosts> {
+        let is_unprotected = self.tls.is_none() && self.access.is_none() && listener.has_loopback_address();
+        is_unprotected.then(|| LocalHosts::new(self.service.options().page_url.as_deref()))
+    }
+
     fn open_audit_log(&self) -> Result<AuditLog, ServeError> {
         let path = self.service.config().audit_log.as_deref();
         AuditLog::open(path).map_err(|error| ServeError::AuditLog {
@@ -371,6 +382,7 @@ impl Server {
         stopped: watch::Receiver<bool>,
     ) {
         let observe = ObserveLayer::new(self.service.clone(), Arc::clone(&self.telemetry), setup.access);
+        let observe = observe.with_local_hosts(setup.local_hosts);
         let transport = Transport {
             service: self.service.clone(),
             routes: observe.layer(setup.routes.prepare()),

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 async fn send_http(server: &TestServer, request_line: &str) -> Lines<BufReader<TcpStream>> {
     let stream = TcpStream::connect(server.endpoint.trim_start_matches("http://")).await;
     let mut stream = stream.expect("connects");
-    let request = format!("{request_line} HTTP/1.1\r\nHost: test\r\nAccept: text/event-stream\r\n\r\n");
+    let request = format!("{request_line} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     BufReader::new(stream).lines()
 }

@@ -42,8 +42,9 @@ impl Site {
     async fn send(&self, start: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.server.address).await.expect("connects");
         let length = body.len();
-        let head =
-            format!("{start} HTTP/1.1\r\nHost: test\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n");
+        let head = format!(
+            "{start} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
+        );
         stream.write_all((head + body).as_bytes()).await.expect("sent");
         stream
     }

@@ -190,8 +190,9 @@ fn refusals_are_logged_through_every_interface() {
         ("POST /v1/hold", "wrong", hold, "UNAUTHENTICATED"),
     ] {
         let (mut stream, length) = (TcpStream::connect(&address).expect("connects"), body.len());
-        let headers =
-            format!("Host: test\r\nConnection: close\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}");
+        let headers = format!(
+            "Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}"
+        );
         write!(stream, "{start} HTTP/1.1\r\n{headers}\r\n\r\n{body}").expect("sent");
         stream.read_to_end(&mut Vec::new()).expect("a response");
         let line = server.wait_for("request refused");

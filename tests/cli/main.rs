@@ -13,6 +13,7 @@ mod exit_status;
 mod freezes;
 mod help;
 mod history;
+mod host_names;
 mod interruptions;
 mod invited_rights;
 mod jobs;

@@ -372,7 +372,7 @@ fn a_standby_closes_its_connections() {
     };
     // The preface of HTTP/2, and an empty SETTINGS frame.
     let mut idle = send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
-    let holder = send(b"POST /v1/lock?key=k&owner=o HTTP/1.1\r\nHost: test\r\nAccept: text/event-stream\r\n\r\n");
+    let holder = send(b"POST /v1/lock?key=k&owner=o HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
     kill_process(pair.pid(old), Signal::STOP).expect("the process runs");
     pair.wait_until_served();
     kill_process(pair.pid(old), Signal::CONT).expect("the process runs");
@@ -384,7 +384,8 @@ fn a_standby_closes_its_connections() {
         idle.read_exact(&mut byte).expect("GOAWAY");
         received.extend(byte);
     }
-    let refused = std::io::read_to_string(send(b"GET /v1/locks/k HTTP/1.1\r\nHost: test\r\n\r\n")).expect("closed");
+    let refused =
+        std::io::read_to_string(send(b"GET /v1/locks/k HTTP/1.1\r\nHost: localhost\r\n\r\n")).expect("closed");
     assert!(refused.contains("connection: close"), "{refused}");
     assert_eq!(pair.run(&["lock", "k", "--no-wait", "true"]).status.code(), Some(75));
 }

@@ -24,6 +24,13 @@ pub trait Listen: Send + 'static {
     /// Returns the address of this listener.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
+    /// Returns true if this listener has a loopback address.
+    #[doc(hidden)]
+    fn has_loopback_address(&self) -> bool {
+        self.local_addr()
+            .is_ok_and(|address| address.ip().to_canonical().is_loopback())
+    }
+
     /// Makes new connections fail once data that they sent has gone unacknowledged for `timeout`, where the transport
     /// supports that.
     fn set_ack_timeout(&self, _timeout: Duration) -> io::Result<()> {
@@ -68,6 +75,10 @@ impl Listen for Vec<TcpListener> {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.first().ok_or(io::ErrorKind::NotConnected)?.local_addr()
+    }
+
+    fn has_loopback_address(&self) -> bool {
+        self.iter().any(Listen::has_loopback_address)
     }
 
     fn set_ack_timeout(&self, timeout: Duration) -> io::Result<()> {

@@ -5,6 +5,7 @@ pub mod body_limits;
 pub mod connection;
 pub(super) mod deadline;
 mod listen;
+pub(super) mod local_hosts;
 mod plain_http;
 pub(super) mod proxy_headers;
 mod rejection_log;

@@ -267,8 +267,9 @@ class ProxiesTest(unittest.TestCase):
                 self.subTest(proxy.name),
                 tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile,
             ):
-                site = Site(self.stack, proxy)
-                url, host = site.endpoint(HTTP), f"tools.test:{PORTS[HTTP]}"
+                host = f"tools.test:{PORTS[HTTP]}"
+                site = Site(self.stack, proxy, f"--advertise=http://{host}")
+                url = site.endpoint(HTTP)
                 request = {
                     "key": "jobs//a b?",
                     "owner": "ann",
