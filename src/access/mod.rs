@@ -244,7 +244,7 @@ impl Access {
 impl AccessRules {
     fn load(path: &Path) -> Result<Self, AccessError> {
         let name = ticketlock_input::shown_path(path);
-        let text = ticketlock_input::read_text(path).map_err(|error| AccessError::Read {
+        let text = crate::config::toml_text::read(path).map_err(|error| AccessError::Read {
             path: name.clone(),
             error,
         })?;

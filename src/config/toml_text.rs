@@ -1,6 +1,29 @@
-//! Edits a TOML file as text, preserving its comments, layout and line endings.
+//! Reads a TOML file, and edits it as text, preserving its comments, layout and line endings.
 
+use std::io::{self, Read as _};
 use std::ops::Range;
+use std::path::Path;
+
+/// Bound: the size of a TOML file. Parsing an invalid one can take 75 times its size in memory.
+pub const BYTES_MAX: usize = 4 << 20;
+
+/// Reads a TOML file, unless it is larger than [`BYTES_MAX`].
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut file = std::fs::File::open(path)?.take(BYTES_MAX as u64 + 1);
+    if file.read_to_end(&mut bytes)? > BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "the file exceeds the size limit of {} MiB",
+            BYTES_MAX >> 20
+        )));
+    }
+    Ok(bytes)
+}
+
+/// Like [`read_bytes`], but also decodes the text.
+pub fn read(path: &Path) -> io::Result<String> {
+    ticketlock_input::decode(&read_bytes(path)?)
+}
 
 /// Adds whole lines at the end, after an empty line.
 #[must_use]

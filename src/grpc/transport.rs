@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue};
-use http::{Request, Response, Uri, Version};
+use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -28,7 +28,7 @@ use super::net::tls::{ClientIo, Tls};
 use crate::config::ServerConfig;
 use crate::service::Service;
 use crate::status::{ErrorReason, REASON_TRAILER};
-use crate::store::Role;
+use crate::store::{BoxFuture, Role};
 use crate::sync::watch;
 
 /// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows
@@ -47,6 +47,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The idle timeout of HTTP/1.1 connections. It exceeds those of load balancers (60 to 600 s), because a request fails
 /// if the server closes the connection just as the load balancer reuses it.
 const HTTP1_IDLE_MAX: Duration = Duration::from_secs(620);
+/// How far an HTTP/1.1 connection's buffer exceeds `header-list-bytes-max`. It is also the library's minimum size.
+const HTTP1_SPARE_BYTES: usize = 8 * 1024;
 
 const LOCK_CALLS: &str = "/ticketlock.v1.LockService/";
 
@@ -137,7 +139,8 @@ impl Transport {
         }
         let is_for_locks = request.uri().path().starts_with(LOCK_CALLS);
         // Both services are always ready, so `poll_ready` is not needed.
-        let responding = match &self.locks {
+        let responding: BoxFuture<'static, Result<Response<Body>, Infallible>> = match &self.locks {
+            _ if has_oversized_headers(&request, self.service.config()) => Box::pin(async { Ok(headers_too_large()) }),
             Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
             _ => self.routes.clone().call(request.map(Body::new)),
         };
@@ -175,10 +178,29 @@ impl Transport {
     }
 }
 
+/// Applies `header-list-bytes-max` to HTTP/1.1, where the library only limits its buffer, and only approximately.
+fn has_oversized_headers(request: &Request<Incoming>, config: &ServerConfig) -> bool {
+    if request.version() >= Version::HTTP_2 {
+        return false;
+    }
+    let path_bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let headers = request.headers().iter();
+    let header_bytes: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
+    path_bytes + header_bytes > config.limits.header_list_bytes_max as usize
+}
+
+fn headers_too_large() -> Response<Body> {
+    let text = "the request's URL and headers exceed the server's header-list-bytes-max setting\n";
+    let mut response = Response::new(Body::new(axum::body::Body::from(text)));
+    *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+    response
+}
+
 fn http_settings(config: &ServerConfig, task: TaskGroup) -> Builder<TaskGroup> {
     let mut http = Builder::new(task);
     http.http1()
         .timer(TokioTimer::new())
+        .max_buf_size(config.limits.header_list_bytes_max as usize + HTTP1_SPARE_BYTES)
         .header_read_timeout(HTTP1_IDLE_MAX);
     http.http2()
         .timer(TokioTimer::new())

@@ -23,6 +23,7 @@ mod members;
 mod mistakes;
 mod options;
 mod overdue;
+mod oversized_input;
 mod parsed_texts;
 mod pasted_files;
 mod periods;

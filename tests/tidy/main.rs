@@ -83,6 +83,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/act/drain.rs",
             "src/cli/invitation.rs",
             "src/cli/read/certificates.rs",
+            "src/cli/settings/file.rs",
             "src/cli/settings/image_store.rs",
             "src/cli/setup/",
             "src/cli/output.rs",

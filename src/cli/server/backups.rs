@@ -1,7 +1,7 @@
 //! The subcommands `backup`, `restore` and `inspect`, which copy and read durable stores.
 
 use std::collections::BTreeSet;
-use std::io::{IsTerminal as _, Read as _, Write};
+use std::io::{IsTerminal as _, Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use ticketlock::config::values::{StoreUrl, parse_store};
 use ticketlock::service::IdSource;
-use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
+use ticketlock::store::journal::{Backup, Database, EntryHeader, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 use ticketlock_client::{Client, Error};
 
@@ -26,6 +26,11 @@ use crate::cli::settings::{IMAGE_STORE, has_image_store};
 
 /// Without `--tokens-above`, `restore` warns if the backup's timestamp is ahead of this host's clock by more than this.
 const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
+
+/// A backup starts with the length of its header, as a varint of at most this size.
+const LENGTH_BYTES_MAX: u64 = 10;
+/// Bound: the size of a backup's header, which contains the prefix assignment of all partitions.
+const HEADER_BYTES_MAX: usize = 16 << 20;
 
 /// The file name that stands for standard output in `backup`, and for standard input in `restore`.
 const STANDARD_STREAM: &str = "-";
@@ -113,34 +118,52 @@ async fn write_backup(client: &Client, target: &mut impl Write, name: &str) -> a
 fn read_backup(path: &Path) -> anyhow::Result<(Vec<u8>, String)> {
     let name = path.display().to_string();
     if name == STANDARD_STREAM {
-        let mut input = std::io::stdin();
+        let input = std::io::stdin();
         if input.is_terminal() {
             let problem =
                 "cannot read a backup from a terminal; redirect standard input, or pass the backup's file name";
             return Err(Error::Argument(problem.to_owned()).into());
         }
-        let mut content = Vec::new();
-        input.read_to_end(&mut content).context("cannot read standard input")?;
-        return Ok((content, "standard input".to_owned()));
+        let name = "standard input".to_owned();
+        return Ok((read_after_header(input, &name)?, name));
     }
 
     anyhow::ensure!(
         !path.is_dir(),
         "{name} is a directory; pass the backup file first, then the new store: `ticketlock restore FILE STORE`"
     );
-    let content = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
-    Ok((content, name))
+    let file = std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?;
+    Ok((read_after_header(file, &name)?, name))
+}
+
+/// Reads a whole backup, but checks its header first, so that a large unrelated file does not exhaust the memory.
+fn read_after_header(mut input: impl Read, name: &str) -> anyhow::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    let mut read = |limit: u64, content: &mut Vec<u8>| {
+        let result = input.by_ref().take(limit).read_to_end(content);
+        result.with_context(|| format!("cannot read {name}"))
+    };
+
+    read(LENGTH_BYTES_MAX, &mut content)?;
+    anyhow::ensure!(
+        !content.starts_with(b"redb"),
+        "{name} is a backup from version 0.1; convert it with `ticketlock-migrate {} NEW-BACKUP` (see \
+         docs/operate/updates.md)",
+        shell_word(name)
+    );
+    let header_bytes = prost::decode_length_delimiter(content.as_slice()).unwrap_or(0);
+    if header_bytes <= HEADER_BYTES_MAX {
+        read(header_bytes as u64, &mut content)?;
+    }
+    EntryHeader::decode(&content).with_context(|| format!("{name} is not a valid backup"))?;
+
+    read(u64::MAX, &mut content)?;
+    Ok(content)
 }
 
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let _log = show_store_warnings()?;
     let (backup, file) = read_backup(&args.file)?;
-    anyhow::ensure!(
-        !backup.starts_with(b"redb"),
-        "{file} is a backup from version 0.1; convert it with `ticketlock-migrate {} NEW-BACKUP` (see \
-         docs/operate/updates.md)",
-        shell_word(&file)
-    );
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
     backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Command};
-use ticketlock_input::{find_paste_mistake, is_name, line_at, read_text, shown_path, without_values};
+use ticketlock::config::toml_text;
+use ticketlock_input::{find_paste_mistake, is_name, line_at, shown_path, without_values};
 use toml::de::{DeTable, DeValue};
 
 use super::value::{accept, has_type, is_setting};
@@ -23,7 +24,7 @@ pub fn apply(
 ) -> BTreeMap<String, String> {
     let name = shown_path(path);
     let mut sources = BTreeMap::new();
-    let text = read_text(path).unwrap_or_else(|error| {
+    let text = toml_text::read(path).unwrap_or_else(|error| {
         problems.push(format!("{name}: {error}"));
         String::new()
     });
@@ -81,7 +82,7 @@ pub fn apply(
 /// Returns true for a regular file with nothing but whitespace, as a failed template or a full disk leaves it.
 /// `/dev/null` does not count, and a pipe is not read, because it can be read only once.
 pub fn is_empty(path: &Path) -> bool {
-    path.is_file() && read_text(path).is_ok_and(|text| text.trim().is_empty())
+    path.is_file() && toml_text::read(path).is_ok_and(|text| text.trim().is_empty())
 }
 
 /// Returns true for an empty list of keys or prefixes, which counts as not set. A list of addresses must not be empty.

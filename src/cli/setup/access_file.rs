@@ -11,6 +11,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use rustix::fs::{FlockOperation, flock};
 use ticketlock::access::edit::AccessText;
+use ticketlock::config::toml_text;
 use ticketlock_client::Error;
 use ticketlock_client::platform::{OsRandom, Random as _};
 use ticketlock_input::shown_path;
@@ -26,7 +27,7 @@ pub fn random_token() -> String {
 
 pub fn read(path: &Path) -> anyhow::Result<AccessText> {
     let name = shown_path(path);
-    let bytes = ticketlock_input::read(path).map_err(|error| explain(path, &error))?;
+    let bytes = toml_text::read_bytes(path).map_err(|error| explain(path, &error))?;
     let text = String::from_utf8(bytes)
         .ok()
         .with_context(|| format!("{name}: the access file is not valid UTF-8; save it as UTF-8"))?;
@@ -40,6 +41,12 @@ pub fn change<T>(path: &Path, edit: impl FnOnce(&mut AccessText) -> Result<T, St
     let earlier = access.as_str().to_owned();
 
     let result = edit(&mut access).map_err(Error::Argument)?;
+    anyhow::ensure!(
+        access.as_str().len() <= toml_text::BYTES_MAX,
+        "{} would exceed the size limit of {} MiB, so nothing was changed; remove unused entries",
+        shown_path(path),
+        toml_text::BYTES_MAX >> 20
+    );
     if let Err(error) = overwrite(&file, access.as_str()) {
         // Restore the previous content, so that a full disk does not leave a partial entry.
         let _ = overwrite(&file, &earlier);

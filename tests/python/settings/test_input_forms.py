@@ -204,7 +204,7 @@ class InputFormsTest(UserFilesTest):
 
     def test_limits_are_named(self) -> None:
         for name in ("CONFIG", "ACCESS"):
-            self.check(78, "limit of 16 MiB", *CHECK, **{name: "/dev/zero"})
+            self.check(78, "limit of 4 MiB", *CHECK, **{name: "/dev/zero"})
             self.check(
                 78,
                 "80 for TOML",
