@@ -194,6 +194,7 @@ impl Site {
 fn serve(folder: &TempDir) -> ServerProcess {
     let log = fs::File::create(folder.path().join("log")).expect("created");
     let mut command = serve_command(&["--config=settings.toml", "--audit-log=audit"]);
+    command.env("XDG_STATE_HOME", folder.path());
     ServerProcess::spawn(command.current_dir(folder.path()).stderr(log))
 }
 

@@ -9,6 +9,7 @@ mod colleagues;
 mod configuration;
 mod counter;
 mod deadlocks;
+mod default_store;
 mod exit_status;
 mod freezes;
 mod help;

@@ -109,7 +109,7 @@ REQUESTS = """\
 
 
 # Lines of the baseline release that were broken on purpose. Each needs an upgrade step in the changelog.
-BROKEN: set[str] = set()
+BROKEN: set[str] = {"option of serve => --store default: file:ticketlock-data"}
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:

@@ -11,6 +11,7 @@ use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 use ticketlock_input::has_months;
 
 use super::limits::LimitArgs;
+use crate::cli::settings::default_store;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:\n  \
@@ -86,12 +87,14 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_AUDIT_LOG", value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
     /// Storage backend: `file:DIR`, `postgres://USER:PASSWORD@HOST/DATABASE`, `etcd://HOST:PORT,…` or `memory:`. The
-    /// memory store loses all locks when the server stops.
+    /// memory store loses all locks when the server stops. Default: the directory $XDG_STATE_HOME/ticketlock, or else
+    /// ~/.local/state/ticketlock.
     ///
     /// For high availability, point several servers at one PostgreSQL database or etcd cluster. One is active, and a
     /// standby takes over if it fails. Add `?partition=NAME` to split the keyspace across several active servers: see
     /// docs/operate/partitions.md.
-    #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
+    #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, value_parser = parse_store)]
+    #[arg(default_value = default_store::url(), hide_default_value = true)]
     pub store: StoreUrl,
     /// Refuse to start unless the store is a shared database. `ticketlock init` sets this for a standby. With a store
     /// of its own, a standby would grant the same locks as the active server.

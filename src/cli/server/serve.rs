@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs, SyncMode};
 use crate::cli::client::host_name;
 use crate::cli::exit::{self, ConfigurationError};
-use crate::cli::settings::{Settings, is_database, list_problems};
+use crate::cli::settings::{Settings, default_store, is_database, list_problems};
 use crate::cli::signals::ServerSignals;
 use crate::cli::{output, volume};
 
@@ -269,6 +269,10 @@ fn is_reloadable(option: &str) -> bool {
 /// addresses, or an error that lists all problems.
 async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerConfig, Vec<HostAddresses>)> {
     let mut problems = settings.problems.clone();
+    // An invalid setting may have been meant to configure the store.
+    if settings.is_default("store") && problems.is_empty() {
+        problems.extend(default_store::find_problem());
+    }
     check_database(args, settings, &mut problems);
     let listen = check_addresses(args, &mut problems).await;
     for problem in args.limits.0.contradictions() {

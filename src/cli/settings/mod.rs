@@ -1,6 +1,7 @@
 //! Resolves the settings of every subcommand. The order of precedence is: command-line options, environment variables,
 //! the configuration file, an invitation or else the user's or host's `client.toml`, and the built-in defaults.
 
+pub mod default_store;
 mod environment;
 mod file;
 pub mod image_addresses;

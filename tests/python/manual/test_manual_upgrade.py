@@ -173,7 +173,7 @@ class ConversionTest(LocalTest):
     def test_a_store_and_a_backup_of_the_first_release_are_converted(self) -> None:
         samples = ROOT / "tests/released/0.1"
         self.site.server.stop()
-        self.output_of("rm -r ticketlock-data && mkdir ticketlock-data")
+        self.output_of("mkdir ticketlock-data")
         run(
             "tar",
             "-xf",

@@ -68,7 +68,7 @@ class UserFilesTest(unittest.TestCase):
             *arguments,
             status=None,
             cwd=self.folder,
-            env={"PATH": os.environ["PATH"], **named},
+            env={"PATH": os.environ["PATH"], "HOME": self.folder, **named},
         )
         return done.returncode, done.stdout + done.stderr
 

@@ -3,7 +3,10 @@
 Importing `processes` removes them. So a program that gets its settings from a test, such as an agent, must not import it.
 """
 
+import atexit
 import os
+import shutil
+import tempfile
 
 # These control the tests, and mean nothing to the product.
 TEST_VARIABLES = {
@@ -23,3 +26,8 @@ def remove_user_settings() -> None:
             del os.environ[name]
     # Without this variable, bash would set it to the user's login shell.
     os.environ["SHELL"] = "/bin/sh"
+
+    # A server without `--store` must not use the user's own store.
+    state = tempfile.mkdtemp(prefix="ticketlock-state-")
+    atexit.register(shutil.rmtree, state, ignore_errors=True)
+    os.environ["XDG_STATE_HOME"] = state

@@ -21,6 +21,8 @@ pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     }
     // Without this variable, bash would set it to the user's login shell.
     command.env("SHELL", "/bin/sh");
+    // Nobody can create this directory, so a server without `--store` fails instead of using the user's own store.
+    command.env("XDG_STATE_HOME", "/proc/no-default-store");
     command
 }
 
