@@ -34,6 +34,7 @@ mod prefixes;
 mod processes;
 mod proxies;
 mod record;
+mod relative_paths;
 mod restart;
 mod revoke;
 mod running;

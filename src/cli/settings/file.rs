@@ -9,18 +9,20 @@ use ticketlock::config::toml_text;
 use ticketlock_input::{find_paste_mistake, is_name, line_at, shown_path, without_values};
 use toml::de::{DeTable, DeValue};
 
+use super::relative_paths::PathResolver;
 use super::value::{accept, has_type, is_setting};
 
 /// Bound: the problems that are reported for one file.
 const PROBLEMS_MAX: usize = 20;
 
 /// Applies the file to a subcommand. `known` are the settings of all subcommands. Returns the file and line of each
-/// applied setting.
+/// applied setting. Adds the problem of each ambiguous relative path to `ambiguities`, under its file and line.
 pub fn apply(
     command: &mut Command,
     known: &[Arg],
     path: &Path,
     problems: &mut Vec<String>,
+    ambiguities: &mut BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let name = shown_path(path);
     let mut sources = BTreeMap::new();
@@ -59,6 +61,7 @@ pub fn apply(
 
         let shown_option = if is_name(&option) { &option } else { "***" };
         let source = format!("{}: {shown_option}", place(key.span().start));
+        let mut paths = PathResolver::for_file(path);
         let result = match text_of(value.get_ref()) {
             _ if setting.is_none() => Err(
                 "unknown setting; the file accepts only options for which --help lists an environment variable, and \
@@ -66,11 +69,14 @@ pub fn apply(
                     .to_owned(),
             ),
             _ if setting.is_some_and(|setting| lists_no_keys(setting, value.get_ref())) => continue,
-            Some(value) => set_default(command, &option, &value),
+            Some(value) => set_default(command, &option, &value, &mut paths),
             None => Err("must be a string, number, boolean, or an array of these".to_owned()),
         };
         match result {
             Ok(()) => {
+                if let Some(ambiguity) = paths.ambiguity {
+                    ambiguities.insert(source.clone(), ambiguity);
+                }
                 sources.insert(option, source);
             }
             Err(problem) => problems.push(format!("{source}: {problem}")),
@@ -110,12 +116,17 @@ pub fn text_of(value: &DeValue<'_>) -> Option<String> {
 
 /// Makes a value the default of a setting, or returns why it is invalid. Settings that this subcommand does not have
 /// are ignored.
-fn set_default(command: &mut Command, name: &str, value: &str) -> Result<(), String> {
+fn set_default(command: &mut Command, name: &str, value: &str, paths: &mut PathResolver) -> Result<(), String> {
     let option = command
         .get_arguments()
         .find(|option| option.get_long() == Some(name) && is_setting(option));
     if let Some(option) = option.cloned() {
+        // Order: validate the value as it was written, because a directory in front would hide a mistake such as `~/`.
         let value = accept(&option, value.as_ref())?;
+        let value = accept(
+            &option,
+            paths.resolve_setting(&option, &value.to_string_lossy()).as_ref(),
+        )?;
         *command =
             std::mem::take(command).mut_arg(option.get_id(), |option| option.required(false).default_value(value));
     }

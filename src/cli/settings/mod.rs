@@ -6,6 +6,7 @@ mod environment;
 mod file;
 pub mod image_addresses;
 mod image_store;
+mod relative_paths;
 mod value;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use super::args::{Args, help, parse_overdue_after};
 use super::invitation::{self, INVITATION_VARIABLE};
 pub use file::text_of;
 pub use image_store::{IMAGE_STORE, has_image_store, is_database};
+pub use relative_paths::PathResolver;
 pub use value::FILE_VARIABLE;
 use value::{change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
 
@@ -136,6 +138,8 @@ impl Settings {
             ..Self::default()
         };
 
+        let mut ambiguities = BTreeMap::new();
+
         // Let clap find `--config`, because only it knows which words belong to the child command of `ticketlock lock`.
         // Errors are left to the second pass.
         let lenient = change_all(command.clone(), without_variable).ignore_errors(true);
@@ -156,7 +160,7 @@ impl Settings {
                 match defaults {
                     Defaults::BuiltIn => {}
                     Defaults::ClientFile(path) => {
-                        *sources = file::apply(&mut subcommand, &known, path, problems);
+                        *sources = file::apply(&mut subcommand, &known, path, problems, &mut ambiguities);
                         files.push(path.to_owned());
                         environment::prefer_token(&mut subcommand);
                     }
@@ -181,7 +185,7 @@ impl Settings {
                         shown_path(&path)
                     )),
                     Some(path) => {
-                        sources.extend(file::apply(&mut subcommand, &known, &path, problems));
+                        sources.extend(file::apply(&mut subcommand, &known, &path, problems, &mut ambiguities));
                         files.push(path);
                     }
                     None => {}
@@ -208,11 +212,23 @@ impl Settings {
             }
         }
 
+        settings.report_ambiguities(&ambiguities);
+
         // Keep only the settings, in the order of their declaration.
         let position = |option: &Arg| known.iter().position(|setting| setting.get_id() == option.get_id());
         settings.values.retain(|entry| position(&entry.option).is_some());
         settings.values.sort_by_key(|entry| position(&entry.option));
         Ok((Args::from_arg_matches(&matches)?, settings))
+    }
+
+    /// Reports the ambiguous paths, given by their sources, that no option or variable has overridden.
+    fn report_ambiguities(&mut self, ambiguities: &BTreeMap<String, String>) {
+        let used = self.values.iter().filter(|entry| entry.value.is_some());
+        for source in used.filter_map(|entry| self.sources.get(entry.option.get_long()?)) {
+            if let Some(ambiguity) = ambiguities.get(source) {
+                self.problems.push(format!("{source}: {ambiguity}"));
+            }
+        }
     }
 
     /// Handles a configured store that the container image's `TICKETLOCK_STORE` would override.

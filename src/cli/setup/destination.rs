@@ -117,7 +117,7 @@ fn find_authorities(
     } else {
         let files = [
             Some(path.with_file_name(AUTHORITY)),
-            client.get("ca").map(PathBuf::from),
+            client.get_path("ca")?.map(PathBuf::from),
         ];
         candidates.extend(files.iter().flatten().filter_map(|file| pem::certificates(file).ok()));
         candidates.push(

@@ -61,7 +61,7 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         add_server_settings(&layout, args, &mut server);
         guard_standby(&layout, args, &mut server)?;
         let uses_access = server
-            .get("access")
+            .get_path("access")?
             .is_none_or(|path| is_same_file(&path, &layout.file(ACCESS)));
         if uses_access && files::read(&layout.file(ACCESS))?.is_none() {
             new_files.insert(ACCESS, EMPTY_ACCESS.to_owned());
@@ -141,7 +141,7 @@ fn enable_service() -> anyhow::Result<()> {
 fn needs_renewal(layout: &Layout, server: &SettingsFile) -> anyhow::Result<bool> {
     let path = layout.file(CERTIFICATE);
     let is_used = server
-        .get("tls-cert")
+        .get_path("tls-cert")?
         .is_none_or(|setting| is_same_file(&setting, &path));
     let chain = read_certificates(&path)?;
     Ok(is_used && certificates::is_from_init(&chain) && certificates::is_expiring(&chain))
@@ -152,7 +152,7 @@ fn check_tls_settings(layout: &Layout, server: &SettingsFile) -> anyhow::Result<
     for (setting, name) in [("tls-cert", CERTIFICATE), ("tls-key", KEY)] {
         let file = layout.file(name);
         ensure!(
-            server.get(setting).is_none_or(|path| is_same_file(&path, &file)),
+            server.get_path(setting)?.is_none_or(|path| is_same_file(&path, &file)),
             "{}: {setting} points to a file other than {}; remove that setting so that `init` can set it. \
              {MADE_BY_HAND}",
             server.path.display(),

@@ -32,8 +32,8 @@ pub fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
         "no server configuration with an access file was found; run `ticketlock init NAME` first, or specify the \
          configuration with --dir or --config",
     )?;
-    // Fail here if the access file is missing, instead of letting `change` create it. With a relative path, the new
-    // file would not be the one that the server reads.
+    // Fail here if the access file is missing, instead of letting `change` create it. With a relative path in a
+    // variable, the new file would not be the one that the server reads.
     let access = access_file::read(path)?;
 
     let Some(identity) = &args.identity else {

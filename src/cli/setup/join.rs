@@ -59,7 +59,7 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     );
 
     let invitation = parse_unexpired(&read_invitation()?).map_err(|error| Error::Argument(error.to_string()))?;
-    let tls = tls_of(&invitation, &SettingsFile::read(&path)?);
+    let tls = tls_of(&invitation, &SettingsFile::read(&path)?)?;
     let url = try_connection(&invitation, &tls).await?;
 
     let folder = path.parent().unwrap_or(&path);
@@ -168,12 +168,12 @@ fn warn_about_variables(invitation: &Invitation) {
     }
 }
 
-fn tls_of(invitation: &Invitation, settings: &SettingsFile) -> ClientTls {
+fn tls_of(invitation: &Invitation, settings: &SettingsFile) -> anyhow::Result<ClientTls> {
     let mut tls = ClientTls::new().ca_certificates(invitation.authorities());
-    if let (Some(certificate), Some(key)) = (settings.get("cert"), settings.get("cert-key")) {
+    if let (Some(certificate), Some(key)) = (settings.get_path("cert")?, settings.get_path("cert-key")?) {
         tls = tls.certificate(certificate, key);
     }
-    tls
+    Ok(tls)
 }
 
 /// Returns the URL of the active server, after it has accepted the access token.
@@ -246,7 +246,11 @@ fn find_other_server(invitation: &Invitation, settings: &SettingsFile) -> Option
         ));
     }
 
-    let trusted = pem::certificates(Path::new(&settings.get("ca")?)).ok()?;
+    let authority = match settings.get_path("ca") {
+        Ok(path) => path?,
+        Err(ambiguity) => return Some(ambiguity.to_string()),
+    };
+    let trusted = pem::certificates(Path::new(&authority)).ok()?;
     let is_other = to_pem(&trusted) != to_pem(&invitation.authorities());
     is_other.then(|| format!("{path} trusts a different CA for {endpoint}"))
 }
@@ -282,7 +286,7 @@ fn save(
     values.push(("token-file", token_file.display().to_string()));
 
     for setting in ["cert", "cert-key"] {
-        if let Some(value) = settings.get(setting) {
+        if let Some(value) = settings.get_path(setting)? {
             values.push((setting, value));
         }
     }

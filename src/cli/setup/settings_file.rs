@@ -9,7 +9,7 @@ use ticketlock_input::{find_paste_mistake, line_at, without_values};
 use toml::de::DeTable;
 
 use super::files::{self, Ownership};
-use crate::cli::settings::{comparable_url, text_of};
+use crate::cli::settings::{PathResolver, comparable_url, text_of};
 
 pub struct SettingsFile {
     pub path: PathBuf,
@@ -48,6 +48,16 @@ impl SettingsFile {
         let table = self.table();
         let (_, value) = table.iter().find(|(key, _)| is_named(key.get_ref(), name))?;
         Some(text_of(value.get_ref())?.trim().to_owned())
+    }
+
+    /// Returns a setting that names a file, resolved as the server or the CLI resolves it.
+    pub fn get_path(&self, name: &str) -> anyhow::Result<Option<String>> {
+        let mut paths = PathResolver::for_file(&self.path);
+        let path = self.get(name).map(|value| paths.resolve_file(&value));
+        if let Some(ambiguity) = paths.ambiguity {
+            bail!("{}: {name}: {ambiguity}", self.path.display());
+        }
+        Ok(path)
     }
 
     /// Returns the URLs of the setting `endpoint`.
