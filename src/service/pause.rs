@@ -1,4 +1,4 @@
-//! The grant pause after a crash or rollback in which the store may have lost locks (rules S2 and S3 of
+//! The grant pause after a crash, rollback or restore in which the store may have lost locks (rules S2 and S3 of
 //! `ticketlock-core`).
 
 use std::time::Duration;
@@ -18,10 +18,8 @@ impl Service {
     /// Returns the time left in the grant pause, or `None` if grants are not paused.
     pub(crate) fn paused_for(&self) -> Option<Duration> {
         let after_crash = *self.shards.context.pause.lock();
-        let left = match after_crash {
-            Some(pause) => pause.end.since(self.clock().now()),
-            None => self.store().pause_after_rollback()?,
-        };
+        let after_crash = after_crash.map(|pause| pause.end.since(self.clock().now()));
+        let left = after_crash.max(self.store().pause_after_rollback())?;
         (!left.is_zero()).then_some(left)
     }
 
@@ -45,33 +43,34 @@ impl Service {
         Ok(left)
     }
 
-    /// Background task that logs and waits out the pause after a crash. As long as anything is still in doubt, a
-    /// restart starts the pause over.
+    /// Background task that logs and waits out the pause with which a file store starts after a crash or a restore. As
+    /// long as anything is still in doubt after a crash, a restart starts that pause over.
     pub(super) async fn follow_pause(self) {
-        let context = &self.shards.context;
-        let Some(pause) = *context.pause.lock() else { return };
-        tracing::warn!(
-            duration = ?pause.bound,
-            "grants are paused because the store was not shut down cleanly and may have lost locks; grants resume once \
-             the leases of those locks have expired"
-        );
+        let after_crash = *self.shards.context.pause.lock();
+        if let Some(pause) = after_crash {
+            tracing::warn!(
+                duration = ?pause.bound,
+                "grants are paused because the store was not shut down cleanly and may have lost locks; grants resume \
+                 once the leases of those locks have expired"
+            );
+        } else if self.store().role().is_none()
+            && let Some(duration) = self.store().pause_after_rollback()
+        {
+            log_stored_pause(duration);
+        } else {
+            return;
+        }
         self.end_doubt_after_pause().await;
     }
 
-    /// Background task that handles the pause after a rollback. On a shared store, such a pause can start each time
-    /// this server becomes active.
+    /// Background task that handles the pause after a rollback or restore. On a shared store, such a pause can start
+    /// each time this server becomes active.
     pub(super) async fn follow_rollbacks(self, mut role: watch::Receiver<Role>) {
         let mut closed = self.shards.context.closed.subscribe();
         loop {
             let follow = async {
                 if let Some(duration) = self.store().pause_after_rollback() {
-                    if !duration.is_zero() {
-                        tracing::warn!(
-                            ?duration,
-                            "grants are paused because the database lost locks that may still be in use; to resume \
-                             before their leases expire, stop the holders of those locks and run `ticketlock end-pause`"
-                        );
-                    }
+                    log_stored_pause(duration);
                     self.end_doubt_after_pause().await;
                 }
                 std::future::pending::<()>().await;
@@ -131,5 +130,15 @@ impl Service {
     fn end_doubt(&self) {
         *self.shards.context.pause.lock() = None;
         self.store().end_doubt();
+    }
+}
+
+fn log_stored_pause(duration: Duration) {
+    if !duration.is_zero() {
+        tracing::warn!(
+            ?duration,
+            "grants are paused because the store was restored from a backup or lost locks that may still be in use; to \
+             resume before their leases expire, stop the holders of those locks and run `ticketlock end-pause`"
+        );
     }
 }

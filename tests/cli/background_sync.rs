@@ -124,7 +124,7 @@ fn the_history_names_the_pause_that_a_job_has_met() {
 }
 
 #[test]
-fn a_list_and_a_backup_warn_of_forgotten_holders() {
+fn a_list_warns_of_forgotten_holders_and_a_backup_keeps_the_pause() {
     let store = copy_of_killed(LONG_BOUND);
     let server = serve(store.path(), &[]);
     let backups = tempfile::tempdir().expect("a directory");
@@ -135,11 +135,25 @@ fn a_list_and_a_backup_warn_of_forgotten_holders() {
         String::from_utf8_lossy(&output.stderr).contains("may be missing")
     };
     assert!(warns(&["ls"]));
-    assert!(warns(&["backup", &path("during")]));
+    let restore = |name: &str| {
+        assert!(!warns(&["backup", &path(name)]));
+        let store = path(&format!("{name}-restored"));
+        assert_eq!(exit_code(&server.run(&["restore", &path(name), &store])), 0);
+        printed(&serve(Path::new(&store), &[]), &["health"])
+    };
+    let during = restore("during");
+    assert!(
+        during.contains("PAUSED for 59m") || during.contains("PAUSED for 1h"),
+        "{during}"
+    );
 
     assert_eq!(exit_code(&server.run(&["end-pause", "-y", "--reason=test"])), 0);
     assert!(!warns(&["ls"]));
-    assert!(!warns(&["backup", &path("after")]));
+    let after = restore("after");
+    assert!(
+        after.contains("PAUSED for ") && !after.contains("59m") && !after.contains("for 1h"),
+        "{after}"
+    );
 }
 
 #[test]

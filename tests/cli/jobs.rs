@@ -80,7 +80,9 @@ fn successes_survive_a_kill_and_a_backup() {
     check(&server, &format!("unlock job --token {} --succeeded", token.trim()), 0);
     check(&server, &format!("backup {}", backup.display()), 0);
     check(&server, &format!("restore {} {restored}", backup.display()), 0);
-    for server in [server, ServerProcess::start_with(&restored, "127.0.0.1:0")] {
+    let restored = ServerProcess::start_with(&restored, "127.0.0.1:0");
+    check(&restored, "end-pause -y --reason restored", 0);
+    for server in [server, restored] {
         check(&server, "lock job --once monday false", 0);
         check(&server, "lock job --once tuesday false", 0);
         assert!(

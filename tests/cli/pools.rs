@@ -208,6 +208,7 @@ fn definitions_are_part_of_a_backup() {
     check(&server, &format!("backup {backup}"), 0);
     check(&server, &format!("restore {backup} {restored}"), 0);
     let server = ServerProcess::start_with(&format!("file:{restored}"), "127.0.0.1:0");
+    check(&server, "end-pause -y --reason restored", 0);
     assert_eq!(
         check(&server, "lock gpus --permits 1 printenv TICKETLOCK_MEMBER", 0),
         "1\n"

@@ -34,6 +34,10 @@ fn acquire(server: &ServerProcess, key: &str) -> u64 {
     token.parse().expect("a token")
 }
 
+fn end_pause(server: &ServerProcess) {
+    stdout_of(server.run(&["end-pause", "--yes", "--reason=restored"]));
+}
+
 fn inspect(dir: &Path) -> serde_json::Value {
     let shown = stdout_of(run(&["inspect", &dir.display().to_string(), "-o", "json"]));
     serde_json::from_str(&shown).expect("JSON")
@@ -92,6 +96,7 @@ fn a_backup_can_be_restored() {
     let server = ServerProcess::start_with(&format!("file:{}", text("restored")), "127.0.0.1:0");
     let unlocked = stdout_of(server.run(&["unlock", "key 7", "--token", &before.get(7).expect("taken").to_string()]));
     assert!(unlocked.contains("unlocked and reported a success"), "{unlocked}");
+    end_pause(&server);
     let next = acquire(&server, "later");
     assert!(next > after, "token {next} must be greater than {after}");
     drop(server);
@@ -107,6 +112,30 @@ fn a_backup_can_be_restored() {
     let memory = ServerProcess::start();
     let none = stderr_of_failure(memory.run(&["backup", &text("none")]));
     assert!(none.contains("the memory store does not support backups"), "{none}");
+}
+
+/// The backup lacks a lock whose holder is still running.
+#[test]
+fn a_restored_store_pauses_grants() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [store, restored, backup] =
+        ["store", "restored", "backup"].map(|name| format!("{}/{name}", dir.path().display()));
+    let try_lock = |server: &ServerProcess| exit_code(&server.run(&["lock", "k", "--no-wait", "--", "true"]));
+    let server = ServerProcess::start_with(&format!("file:{store}"), "127.0.0.1:0");
+    stdout_of(server.run(&["backup", &backup]));
+    stdout_of(server.run(&["lock", "k", "--detach", "--no-wait"]));
+    let said = stdout_of(run(&["restore", &backup, &restored]));
+    assert!(said.contains("paused for 30s"), "{said}");
+
+    let restored = format!("file:{restored}");
+    let server = ServerProcess::start_with(&restored, "127.0.0.1:0");
+    assert_eq!(try_lock(&server), 75);
+    let server = server.kill_and_restart(&restored);
+    assert_eq!(try_lock(&server), 75);
+
+    end_pause(&server);
+    assert_eq!(try_lock(&server), 0);
+    assert_eq!(try_lock(&server.kill_and_restart(&restored)), 0);
 }
 
 #[test]
@@ -171,6 +200,7 @@ fn tokens_never_fall_after_a_restore() {
         assert!(start >= highest.max(floor), "{name}: {start} after {highest}");
         (highest, store) = (start, format!("file:{}", text(name)));
         server = ServerProcess::start_with(&store, "127.0.0.1:0");
+        end_pause(&server);
     }
     assert!(acquire(&server, "k") > highest);
 }

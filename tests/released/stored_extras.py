@@ -163,10 +163,18 @@ def write_revoke(program: Path, server: Server) -> None:
     command(program, server, "revoke revoked --within=2h --reason=stuck")
 
 
-def check(store: Path, samples: Path, server_program: Path = PRESENT) -> None:
+def check(
+    store: Path,
+    samples: Path,
+    server_program: Path = PRESENT,
+    *,
+    is_restored: bool = False,
+) -> None:
     expected = json.loads((samples / "extras.json").read_text())
     now = expected["unix_seconds"] + DOWNTIME_SECONDS
     with Server(server_program, f"file:{store}", unix_seconds=now) as server:
+        if is_restored:
+            server.end_pause()
         for line, stored in expected["views"].items():
             found = view(PRESENT, server, line)
             assert is_kept(stored, found), f"{line}\nstored {stored}\nfound  {found}"

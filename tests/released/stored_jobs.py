@@ -163,6 +163,8 @@ def check(
 
     now = expected["unix_seconds"] + DOWNTIME_SECONDS
     with Server(server_program, f"file:{store}", unix_seconds=now) as server:
+        if is_restored:
+            server.end_pause()
         check_cancelled_wait(server)
         for line, stored in expected["views"].items():
             found = view(PRESENT, server, line)

@@ -90,6 +90,8 @@ def check_backups(samples: Path) -> None:
             backup = samples / f"partition-{partition}.backup"
             output_of(PRESENT, "restore", backup, f"{url}?partition={partition}")
         with active_servers(PRESENT, url) as servers:
+            for server in servers.values():
+                server.end_pause()
             # The backups of this release lack the assignment, so `restore` tells the operator to repeat the moves.
             if samples.name == "43d8861":
                 move_prefix(PRESENT, url, servers)

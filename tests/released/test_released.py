@@ -73,7 +73,8 @@ class StoredDataTest(unittest.TestCase):
                 with self.subTest(f"{version}/{name}"):
                     stored_extras.check(self.unpack(samples / name), samples)
             with self.subTest(f"{version}/extras.backup"):
-                stored_extras.check(self.restore(samples / "extras.backup"), samples)
+                store = self.restore(samples / "extras.backup")
+                stored_extras.check(store, samples, is_restored=True)
 
     def test_skips_corrections_and_several_members_are_kept(self) -> None:
         for version in RELEASES_AFTER_0_3:

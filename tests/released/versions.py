@@ -107,3 +107,7 @@ class Server(Child):
         self.environment = {"PATH": os.environ["PATH"], "TICKETLOCK_ENDPOINT": self.url}
         self.channel = grpc.insecure_channel(address)
         self.locks = service_pb2_grpc.LockServiceStub(self.channel)
+
+    def end_pause(self) -> None:
+        """Ends the grant pause with which a restored store starts."""
+        output_of(PRESENT, "end-pause", "--yes", "--reason=test", env=self.environment)

@@ -49,22 +49,11 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
         Some(local) => local.client,
         None => operator_builder(&args.connection).connect().await?,
     };
-    // Order: a pause that ends during the backup must still be reported.
-    let pause = client.paused_for().await;
     let bytes = if is_streamed {
         write_backup(&client, &mut std::io::stdout(), "standard output").await?
     } else {
         write_file(&client, &args.file).await?
     };
-
-    if let Ok(Some(left)) = pause {
-        print_message(&format!(
-            "warning: this backup may be missing locks that the server lost, for example in a power loss. Grants are \
-             paused for another {}, but a restored server would grant those locks immediately, so stop the holders of \
-             those locks before you restore this backup",
-            short_duration(left)
-        ));
-    }
 
     let mut stdout = std::io::stdout().lock();
     match args.output {
@@ -231,6 +220,10 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 ))?,
                 None => {}
             }
+            print_line(&format!(
+                "grants will be paused for {} after the start; if all holders have stopped, run `ticketlock end-pause`",
+                short_duration(backup.pause)
+            ))?;
             print_line(&format!("fencing tokens start above {tokens_above}"))?;
         }
         Format::Json => print_json(&json!({ "store": store, "shards": shards, "tokens_above": tokens_above }))?,

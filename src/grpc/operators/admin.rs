@@ -23,6 +23,7 @@ use crate::grpc::locks::calls::check_own_key;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::StoreError;
+use crate::store::journal::backup_with_pause;
 use crate::sync::Mutex;
 use crate::telemetry::Telemetry;
 
@@ -103,8 +104,13 @@ impl AdminApi {
         let failed = |error: String| Failure::new(ErrorReason::StoreUnavailable, error);
         let permit = Arc::clone(&self.backups).acquire_owned().await;
         let permit = permit.map_err(|error| failed(error.to_string()))?;
+        // Order: a pause that ends during the backup must still be recorded.
+        let pause = self.service.paused_for();
         let backup = self.service.store().backup().await;
-        let backup = backup.map_err(|error: StoreError| failed(error.to_string()));
+        let mut backup = backup.map_err(|error: StoreError| failed(error.to_string()));
+        if let (Ok(bytes), Some(left)) = (&backup, pause) {
+            backup = backup_with_pause(bytes, left).map_err(|error| failed(error.to_string()));
+        }
         let bytes = operation.finish(backup, |bytes| json!({ "bytes": bytes.len() }))?;
         let copy = Arc::new(Mutex::new(Some(StoreCopy {
             bytes,

@@ -176,11 +176,14 @@ impl Shard {
         if let Some(bound) = self.context.unsynced_lease_max {
             rules.set_unsynced_lease_max(bound);
         }
-        if let Some(pause) = *self.context.pause.lock() {
+        let after_crash = *self.context.pause.lock();
+        if let Some(pause) = after_crash {
             rules.pause_after_loss(pause.bound, pause.end);
         }
         if let Some(left) = self.context.store.pause_after_rollback() {
-            rules.pause_after_rollback(self.context.clock.now().after(left));
+            // A restored file store can also crash, and must then wait for the later of both ends.
+            let end = self.context.clock.now().after(left);
+            rules.pause_after_rollback(after_crash.map_or(end, |pause| pause.end.max(end)));
         }
     }
 

@@ -7,10 +7,12 @@ use ticketlock_core::record::Change;
 use super::counters::{after_restore, number_at};
 use super::decode::decode_entry;
 use super::encode::encode_change;
-use super::entry::{EntryHeader, EntryId, check_entry, origin_of};
+use super::entry::{EntryHeader, EntryId, WriterState, check_entry, origin_of};
 use super::live_records::LiveRecords;
 use super::partition::AssignmentVersion;
 use super::record_format::{TicketNotes, Unreadable};
+use super::rollback::UNKNOWN_LEASES_PAUSE;
+use crate::store::shard_records::Features;
 use crate::system::clock::unix_time;
 use crate::system::random::IdSource;
 
@@ -24,6 +26,8 @@ pub struct Backup<'a> {
     pub tokens_above: u64,
     /// How far the backup's timestamp is ahead of this host's clock, or zero if it is in the past.
     pub clock_lead: Duration,
+    /// How long the restored store pauses grants, because the backup lacks the locks that were granted after it.
+    pub pause: Duration,
     pub(super) assignment: Option<AssignmentVersion>,
     header: EntryHeader,
     changes: &'a [u8],
@@ -51,6 +55,10 @@ impl<'a> Backup<'a> {
             partition,
             tokens_above: after_restore(highest, header.unix_seconds, number_at(now)),
             clock_lead: Duration::from_secs(header.unix_seconds).saturating_sub(now),
+            pause: records
+                .pause_left(&header)
+                .unwrap_or_default()
+                .max(UNKNOWN_LEASES_PAUSE),
             assignment,
             header,
             changes,
@@ -92,8 +100,13 @@ impl<'a> Backup<'a> {
         for shard in 0..self.shards() {
             encode_change(shard, &mark, &TicketNotes::default(), &mut changes);
         }
+
+        let state = WriterState {
+            access_digest: None,
+            pause_end: (!self.pause.is_zero()).then_some(header.active_time + self.pause),
+        };
         let mut entry = Vec::new();
-        header.encode(&changes, &mut entry);
+        header.encode_current("", Features::Basic, state, &changes, &mut entry);
         entry
     }
 }

@@ -84,13 +84,13 @@ pub struct EntryHeader {
     pub unix_seconds: u64,
 }
 
-/// Optional header fields, which are only set in some entries of a shared journal.
+/// Optional header fields, which are only set in some entries of a shared or restored journal.
 #[derive(Clone, Copy, Default)]
 pub(super) struct WriterState {
     /// The digest of the writer's access file.
     pub(super) access_digest: Option<u64>,
-    /// The active time at which the grant pause after a rollback ends, or [`DOUBT_ENDED`]. The latest entry that sets
-    /// this field wins.
+    /// The active time at which the grant pause after a rollback or restore ends, or [`DOUBT_ENDED`]. The latest entry
+    /// that sets this field wins.
     pub(super) pause_end: Option<Duration>,
 }
 
@@ -348,6 +348,16 @@ impl EntryHeader {
         };
         Ok((decoded, header.partition))
     }
+}
+
+/// Returns a copy of a backup which records that grants were paused for another `left`. Earlier versions ignore that.
+pub(crate) fn backup_with_pause(backup: &[u8], left: Duration) -> Result<Vec<u8>, Unreadable> {
+    let mut changes = verify_checksum(backup)?;
+    let mut header = WireHeader::decode_length_delimited(&mut changes).map_err(Unreadable::new)?;
+    header.pause_end = Some(header.active_time.saturating_add(period_to_wire(ActivePeriod(left))));
+    let mut copy = Vec::new();
+    header.write(changes, &mut copy);
+    Ok(copy)
 }
 
 /// Returns the store that a backup was taken from, or `None` if it was made by a version that did not record it.

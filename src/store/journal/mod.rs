@@ -74,6 +74,7 @@ pub use driver::{DriverError, JournalDriver};
 pub use driver_checks::check_driver;
 pub use encode::fuzz_record;
 pub(in crate::store) use entry::UnsyncedMarker;
+pub(crate) use entry::backup_with_pause;
 pub use entry::{EntryHeader, EntryId, StoreIdentity};
 pub(in crate::store) use fork::ForkCheck;
 pub use partition::{ASSIGNMENT_MARK, AssignmentVersion, Partition};
@@ -529,7 +530,7 @@ impl Store for JournalStore {
 
     fn pause_after_rollback(&self) -> Option<Duration> {
         let end = (*self.inbox.pause_end.lock())?;
-        let is_active = *self.inbox.role.borrow() == Role::Active;
+        let is_active = !self.is_shared || *self.inbox.role.borrow() == Role::Active;
         is_active.then(|| end.since(self.clock.now()))
     }
 

@@ -15,11 +15,12 @@ use ticketlock_core::record::Extra;
 use super::backup::Backup;
 use super::counters::{after_takeover, number_at};
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId, check_entry};
+use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
 use super::live_records::LiveRecords;
 use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, OtherJournals, Partition, VersionId};
 use super::replay::load_records;
 use super::writer::FAILOVER_TIMEOUT;
+use crate::store::shard_records::Features;
 use crate::store::types::BoxFuture;
 use crate::system::clock::{Clock, unix_time};
 use crate::system::random::IdSource;
@@ -224,9 +225,13 @@ impl<J: Journals> Database<J> {
 
     /// Creates the journal that the URL names, tagged so that only servers of that partition can use it.
     pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
-        let (header, changes) = check_entry(first_entry)?;
+        let (header, pause_end, changes) = EntryHeader::decode_with_pause_end(verify_checksum(first_entry)?)?;
+        let state = WriterState {
+            access_digest: None,
+            pause_end,
+        };
         let mut entry = Vec::new();
-        header.encode_for(self.0.partition(), changes, &mut entry);
+        header.encode_current(self.0.partition(), Features::Basic, state, changes, &mut entry);
         let is_created = self.0.create(self.0.partition(), &entry).await?;
         if is_created { Ok(()) } else { Err(store_exists()) }
     }
@@ -353,8 +358,7 @@ impl<J: Journals> Database<J> {
         let pause_left = journal.records.pause_left(&journal.newest).unwrap_or_default();
         if !pause_left.is_zero() {
             return Err(rejection(
-                "the database has lost entries, and grants are still paused in the partition that owns the prefix"
-                    .to_owned(),
+                "grants are still paused after a restore or data loss in the partition that owns the prefix".to_owned(),
             ));
         }
         if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {

@@ -22,9 +22,9 @@ use super::writer::FAILOVER_TIMEOUT;
 use crate::sync::Ordering;
 use crate::system::clock::Clock;
 
-/// The grant pause after a rollback that this server observed as a standby. A standby reads only entry headers and does
-/// not know the lost leases, so it assumes the default TTL.
-const STANDBY_PAUSE: Duration = Duration::from_secs(30);
+/// The grant pause if the lost leases are unknown, which assumes the default TTL. That is the case after a restore, and
+/// after a rollback that this server observed as a standby, because a standby reads only entry headers.
+pub(super) const UNKNOWN_LEASES_PAUSE: Duration = Duration::from_secs(30);
 /// Bound: how many holders of lost locks are logged, because the writer cannot append entries while it is logging.
 const LOGGED_HOLDERS_MAX: usize = 1_000;
 
@@ -157,7 +157,7 @@ impl Rollbacks {
                     "cannot list the holders of lost locks because this server was a standby; a lost lock whose lease \
                      outlasts the grant pause may be granted to a second holder"
                 );
-                Some(now.after(STANDBY_PAUSE))
+                Some(now.after(UNKNOWN_LEASES_PAUSE))
             }
             _ => None,
         };

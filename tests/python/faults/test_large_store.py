@@ -67,6 +67,8 @@ class LargeStoreTest(TestCase):
         store = f"file:{self.folder}/restored"
         run(binary("TICKETLOCK_BIN"), "restore", backup.result(), store)
         with Server(store=store) as restored:
+            endpoint = f"--endpoint=http://{restored.grpc}"
+            run(binary("TICKETLOCK_BIN"), "end-pause", endpoint, "--reason=restored")
             self.assertFalse(is_granted(restored, "held"))
             self.assertTrue(is_granted(restored, "during the backup"))
 

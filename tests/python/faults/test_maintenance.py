@@ -139,6 +139,8 @@ class DataDirectoryTest(WarningScene):
         run(binary("TICKETLOCK_BIN"), "restore", backup, self.store)
 
         with Server(*flags, store=self.store) as restored:
+            endpoint = f"--endpoint=http://{restored.grpc}"
+            run(binary("TICKETLOCK_BIN"), "end-pause", endpoint, "--reason=restored")
             for key in "before", "after":
                 self.assertIn("refused", self.try_lock(restored, key))
             self.assertEqual(metric(restored, MAINTENANCE_WARNING), 0)

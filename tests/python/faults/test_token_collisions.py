@@ -36,13 +36,16 @@ class TokenCollisionTest(TestCase):
             self.assertEqual(self.count_tokens(original), KEYS)
         run(binary("TICKETLOCK_BIN"), "restore", backup, restored)
         with self.subTest("after a restore"):
-            self.assertEqual(self.count_tokens(restored), KEYS)
+            self.assertEqual(self.count_tokens(restored, is_restored=True), KEYS)
 
-    def count_tokens(self, store: str) -> int:
+    def count_tokens(self, store: str, *, is_restored: bool = False) -> int:
         """Starts a server, locks all keys, and returns the number of distinct tokens."""
         tokens = set()
         with Server("--shards=32", store=store) as server:
             wait_for("an active server", lambda: is_ready(server))
+            if is_restored:
+                endpoint = f"--endpoint=http://{server.grpc}"
+                run(binary("TICKETLOCK_BIN"), "end-pause", endpoint, "--reason=test")
             for number in range(KEYS):
                 request = {"key": f"deploy/{number}", "owner": "test", "ttl": "600s"}
                 response = post(server, "try-lock", request)

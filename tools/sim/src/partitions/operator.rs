@@ -121,6 +121,8 @@ impl Operator {
                 .find(|it| it.0 == partition)
                 .context("each has a backup")?;
             let mut backup = Backup::read(bytes)?;
+            // The operator has already waited for the leases.
+            backup.pause = Duration::ZERO;
             self.open(partition).restore(&mut backup, &self.ids).await?;
             world
                 .observer
