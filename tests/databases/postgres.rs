@@ -366,7 +366,8 @@ async fn encryption_is_not_skipped() {
     );
 }
 
-/// The start of a URL, its parameters, a variable of the environment, and a part of the expected error.
+/// The start of a URL, its parameters, a variable of the environment, and a part of the expected error. The host
+/// 0.0.0.0 counts as remote, but reaches this machine.
 const TLS_CASES: &str = "\
     app:a?b@localhost |                                         |                       | connected
     app:a?b@localhost | sslmode=disable                         |                       | no encryption
@@ -383,6 +384,11 @@ const TLS_CASES: &str = "\
     app:a?b@127.0.0.1 | sslmode=require                         | PGSSLROOTCERT=own     | for name
     app@localhost     | target_session_attrs=primary            | PGPASSWORD=a?b        | connected
     app@localhost     | password_file=password                  | PGPASSWORD=wrong      | connected
+    app:a?b@0.0.0.0   |                                         |                       | sslmode=disable
+    app:a?b@0.0.0.0   |                                         | PGSSLROOTCERT=own     | for name
+    app:a?b@0.0.0.0   |                                         | PGSSLMODE=prefer      | connected
+    plain@0.0.0.0     |                                         |                       | sslmode=disable
+    plain@0.0.0.0     | sslmode=disable                         |                       | connected
     plain@localhost   | sslmode=prefer                          |                       | connected
     signed@localhost  |                                         |                       | client certificate
     signed@localhost  | sslcert=own&sslkey=key                  |                       | connected";

@@ -17,10 +17,10 @@ use tokio_postgres::{AsyncMessage, Client, Config};
 
 use crate::backend::Backend;
 use crate::credentials::load_credentials;
-use crate::error::{ConnectError, InvalidSetting, invalid};
+use crate::error::{ConnectError, ConnectErrorKind, InvalidSetting, invalid};
 use crate::race::first_success;
 use crate::settings::{Host, Settings};
-use crate::tls::Tls;
+use crate::tls::{ALTERNATIVES, Tls};
 
 /// Opens connections to a database with one or more hosts.
 #[non_exhaustive]
@@ -322,6 +322,14 @@ impl Connector {
                 let plain = plain.map_err(|second| error.clone().join_fallback(second.into()))?;
                 warn_about_plain_connection(&host.label, &error);
                 plain
+            }
+            // The library only reveals the kind of an error in its text.
+            Err(error) if self.tls.is_required_by_default && error.to_string().contains("TLS handshake") => {
+                let mut error = ConnectError::from(error);
+                if error.kind == ConnectErrorKind::Incompatible {
+                    error.problem += ALTERNATIVES;
+                }
+                return Err(error);
             }
             connected => connected?,
         };

@@ -164,6 +164,17 @@ impl Settings {
         )
     }
 
+    /// Returns true if all hosts are on loopback or Unix sockets. Other names are not resolved, because a forged DNS
+    /// response must not turn off certificate verification.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        let is_local = |host: &Host| match host.address.or(host.name.parse().ok()) {
+            Some(address) => address.to_canonical().is_loopback(),
+            None => host.name.starts_with('/') || host.name.eq_ignore_ascii_case("localhost"),
+        };
+        self.hosts().is_ok_and(|hosts| hosts.iter().all(is_local))
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&OsString> {
         self.values.get(name).filter(|value| !value.is_empty())
     }
@@ -276,7 +287,11 @@ mod tests {
 
     /// Returns the hosts of a URL as messages show them, or its error.
     fn describe(rest: &str) -> String {
-        let connector = Settings::parse(&format!("postgres://{rest}"), &[]).and_then(|it| Connector::new(&it));
+        let connector = Settings::parse(&format!("postgres://{rest}"), &[]).and_then(|mut settings| {
+            // The default would need the system's CA certificates.
+            settings.set_default("sslmode", "prefer");
+            Connector::new(&settings)
+        });
         connector.map_or_else(|error| error.to_string(), |connector| connector.hosts())
     }
 
@@ -323,6 +338,22 @@ mod tests {
             ("a?gssencmode=require", "disable"),
         ] {
             assert!(describe(url).contains(expected), "{url}: {}", describe(url));
+        }
+    }
+
+    /// Goal: only a connection that stays on this host may skip certificate verification by default.
+    #[test]
+    fn loopback_and_sockets_are_local() {
+        for (rest, is_local) in [
+            ("localhost,127.0.0.2,[::1]/db", true),
+            ("/db?host=/run", true),
+            ("db?hostaddr=127.0.0.1", true),
+            ("localhost?hostaddr=192.0.2.1", false),
+            ("localhost,db", false),
+            ("localhost.example", false),
+        ] {
+            let settings = Settings::parse(&format!("postgres://{rest}"), &[]).expect(rest);
+            assert_eq!(settings.is_local(), is_local, "{rest}");
         }
     }
 

@@ -18,10 +18,17 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::error::{InvalidSetting, invalid};
 use crate::settings::Settings;
 
+/// Explains an error that the default `sslmode` has caused.
+pub(crate) const ALTERNATIVES: &str = "; sslmode defaults to verify-full for a remote host. In a postgres:// URL, set \
+    sslrootcert=FILE for a private CA, and also sslmode=verify-ca if the certificate lacks the hostname. On a trusted \
+    network, sslmode=prefer skips verification and sslmode=disable skips TLS. PGSSLMODE also sets the mode";
+
 /// Creates the TLS configuration for each connection from the current contents of the files.
 #[derive(Clone)]
 pub(crate) struct Tls {
     pub mode: SslMode,
+    /// True if TLS is only required because no `sslmode` is set.
+    pub is_required_by_default: bool,
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     /// Set if certificates are verified, but there is no CA file.
     system_authorities: Option<Arc<Authorities>>,
@@ -39,13 +46,17 @@ impl Tls {
         };
         let builder = ClientConfig::builder_with_provider(crypto_provider()).with_protocol_versions(versions);
         let builder = builder.map_err(|error| invalid(format!("ssl_min_protocol_version: {error}")))?;
+        let is_required_by_default = is_required_by_default(settings);
         let mut system_authorities = None;
         if mode == SslMode::Require && credentials.authorities.is_none() {
-            system_authorities = Some(Authorities::new(rustls_native_certs::load_native_certs().certs)?);
+            let advice = if is_required_by_default { ALTERNATIVES } else { "" };
+            let authorities = Authorities::new(rustls_native_certs::load_native_certs().certs);
+            system_authorities = Some(authorities.map_err(|error| invalid(format!("{error}{advice}")))?);
         }
 
         let tls = Self {
             mode,
+            is_required_by_default,
             builder,
             system_authorities,
             checks_name: settings.text("sslmode").as_deref() != Some("verify-ca"),
@@ -114,8 +125,16 @@ fn invalid_identity(error: impl std::fmt::Display) -> InvalidSetting {
     invalid(format!("cannot use sslcert and sslkey: {error}"))
 }
 
+/// Unlike psql, this crate does not send a password to an unverified remote host unless the settings allow it.
+fn is_required_by_default(settings: &Settings) -> bool {
+    settings.text("sslmode").is_none() && !settings.is_local()
+}
+
 /// Returns whether TLS is required. Unlike in psql, `require` checks the certificate.
 fn ssl_mode(settings: &Settings) -> Result<SslMode, InvalidSetting> {
+    if is_required_by_default(settings) {
+        return Ok(SslMode::Require);
+    }
     let name = settings.choice(
         "sslmode",
         &["prefer", "disable", "allow", "require", "verify-ca", "verify-full"],

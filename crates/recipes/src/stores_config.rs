@@ -105,7 +105,8 @@ pub struct SqlConfig {
     /// digit. `SCHEMA.TABLE` also names its schema. Default: `distributed_locks`.
     #[cfg_attr(feature = "serde", serde(alias = "TableName", alias = "tablename"))]
     pub table_name: String,
-    /// Encrypts the connection if this is set.
+    /// Encrypts the connection if this is set. PostgreSQL also does that by default, except on loopback and Unix sockets, unless
+    /// `PGSSLMODE` or the `sslmode` in a URL says otherwise.
     pub tls: Option<TlsConfig>,
     /// PostgreSQL only: each release notifies the waiting clients. They get the lock faster, but a release is more expensive.
     pub notify: bool,

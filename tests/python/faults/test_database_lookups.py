@@ -56,15 +56,15 @@ class Site(contextlib.ExitStack):
                 process_id = (data / "postmaster.pid").read_text().split()[0]
                 os.kill(int(process_id), signal.SIGINT)
 
-    def url(self, host: str) -> str:
+    def url(self, host: str, parameters: str = "") -> str:
         if self.kind == "etcd":
-            return f"etcd://{host}:{self.port}"
-        return f"postgres://postgres@{host}:{self.port}/postgres"
+            return f"etcd://{host}:{self.port}?{parameters}".removesuffix("?")
+        return f"postgres://postgres@{host}:{self.port}/postgres?sslmode=prefer&{parameters}"
 
     def start_server(self, parameters: str = "") -> Server:
         """Starts a server that knows the database by its name, and has a lock on the key `kept`."""
         # On a busy machine, the first response of etcd can be late.
-        server = Server("--wait-for-store=20s", store=self.url(self.name) + parameters)
+        server = Server("--wait-for-store=20s", store=self.url(self.name, parameters))
         self.enter_context(server)
         take_lock(server, "kept")
         pause(FRESH_SECONDS)
@@ -93,7 +93,7 @@ def slow_start_and_restart(site: Site) -> None:
     site.dns.answer(site.name, OLD_ADDRESS, delay_seconds=SLOW_SECONDS)
     with site.database("own"):
         # A partition has further connections, for the assignment.
-        server = site.start_server("?partition=default")
+        server = site.start_server("partition=default")
         assert not any("lookup" in line for line in server.seen), server.seen
         site.dns.silence(site.name)
 

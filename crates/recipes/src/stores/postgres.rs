@@ -345,8 +345,11 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     }
     if is_url {
         settings.read_environment();
-    } else {
+    } else if settings.is_local() {
         settings.set_default("sslmode", "disable");
+    } else if config.tls.is_none() {
+        settings.set_default("sslmode", std::env::var_os("PGSSLMODE").unwrap_or_default());
+        settings.set_default("sslrootcert", std::env::var_os("PGSSLROOTCERT").unwrap_or_default());
     }
     if let Some(warning) = settings.warning() {
         tracing::warn!("{field}: {warning}");

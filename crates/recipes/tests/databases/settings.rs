@@ -116,6 +116,20 @@ pub async fn users_can_share_a_schema(kind: DatabaseKind) {
     check_refused(&bob, "does not require TLS").await;
 }
 
+/// A remote PostgreSQL server without TLS never gets the password by default. The host 0.0.0.0 counts as remote, but reaches this
+/// machine.
+pub async fn a_remote_host_needs_tls(kind: DatabaseKind) {
+    let server = Database::start(kind, None);
+    let mut config = config(&server);
+    let url = format!("postgres://0.0.0.0:{}", server.port);
+    for address in [format!("0.0.0.0:{}", server.port), url.clone()] {
+        config.stores.postgres.addr = Some(address);
+        check_refused(&config, "sslmode=disable").await;
+    }
+    config.stores.postgres.addr = Some(url + "?sslmode=disable");
+    assert!(is_granted(&connect(&config).await.0, "k").await);
+}
+
 /// The statements in the error convert an old table with its locks, although the server is not in UTC.
 pub async fn a_migration_keeps_the_locks(kind: DatabaseKind) {
     let server = Database::start_with(kind, &["--default-time-zone=-05:00"]);
