@@ -42,8 +42,8 @@ pub struct StoresConfig {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize, serde::Serialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct RedisConfig {
-    /// The address as `HOST:PORT`. Default: `127.0.0.1:6379`. With `HOST:PORT?eviction=refuse`, a server that may evict locks
-    /// is refused.
+    /// The address as `HOST:PORT`. Default: `127.0.0.1:6379`. A server with `maxmemory` and an evicting policy is refused,
+    /// unless you append `?eviction=allow`. With `?eviction=refuse`, the server must report the policy `noeviction`.
     #[cfg_attr(feature = "serde", serde(alias = "Addr"))]
     pub addr: String,
     /// The user name, if Redis has an access control list. Default: the default user.

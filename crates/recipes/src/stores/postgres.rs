@@ -27,8 +27,9 @@ use crate::stores_config::{SqlConfig, host_and_port};
 /// The number of connections of a store. There are several, because a statement that waits for another client blocks its
 /// connection.
 const CONNECTIONS: usize = 4;
-/// The settings of each connection for statements.
-const SESSION: &str = "set lock_timeout = 1000; set default_transaction_isolation = 'read committed'";
+/// The settings of each connection for statements. Without `synchronous_commit`, a crash could erase a granted lock.
+const SESSION: &str = "set synchronous_commit = on; set lock_timeout = 1000; \
+                       set default_transaction_isolation = 'read committed'";
 
 pub(super) const CREATE: &str = "create table if not exists {table} (id bigint generated always as identity primary key,
   lock_key varchar(255) not null unique, owner varchar(255) not null, token bigint not null,
@@ -105,7 +106,7 @@ impl fmt::Debug for PostgresStore {
 
 impl PostgresStore {
     /// Creates a store that uses an existing connection, which it does not close. If the connection fails, all later calls fail.
-    /// The session needs autocommit, the isolation level READ COMMITTED and a short `lock_timeout`.
+    /// The session needs autocommit, the isolation level READ COMMITTED, `synchronous_commit` and a short `lock_timeout`.
     ///
     /// # Errors
     /// If the name of the table is invalid, or PostgreSQL does not allow the store to use it.

@@ -98,9 +98,22 @@ pub(super) struct RedisNodes {
     current: NodeAddress,
     /// The other nodes of a cluster, in the order in which they are tried.
     others: VecDeque<NodeAddress>,
-    refuses_eviction: bool,
+    eviction_check: EvictionCheck,
     /// The `maxmemory-policy` of the latest connection, if the user may read it.
     policy: Option<String>,
+    /// False if the server of the latest connection reported `maxmemory 0`, with which no policy evicts anything.
+    has_memory_limit: bool,
+}
+
+/// Which servers are refused, according to the `eviction` parameter of the address.
+#[derive(Clone, Copy)]
+enum EvictionCheck {
+    /// `eviction=allow`: none.
+    Allow,
+    /// Those that report a memory limit and an evicting policy.
+    Default,
+    /// `eviction=refuse`: all that do not report `noeviction`.
+    Refuse,
 }
 
 impl RedisNodes {
@@ -108,12 +121,15 @@ impl RedisNodes {
         let (address, parameter) = config.addr.split_once('?').unwrap_or((&config.addr, ""));
         let (host, port) = host_and_port("redis", address, 6379)?;
         let configured = NodeAddress { host, port };
-        if !["", "eviction=refuse"].contains(&parameter) {
-            return Err(ConfigError::field(
-                "redis.addr",
-                "the only supported parameter is eviction=refuse",
-            ));
-        }
+        let eviction_check = match parameter {
+            "" => EvictionCheck::Default,
+            "eviction=allow" => EvictionCheck::Allow,
+            "eviction=refuse" => EvictionCheck::Refuse,
+            _ => {
+                let problem = "the only supported parameter is eviction=refuse or eviction=allow";
+                return Err(ConfigError::field("redis.addr", problem));
+            }
+        };
         let mut settings = RedisConnectionInfo::default().set_db(i64::from(config.db));
         if let Some(username) = &config.username {
             settings = settings.set_username(username);
@@ -131,8 +147,9 @@ impl RedisNodes {
             login,
             current: configured,
             others: VecDeque::new(),
-            refuses_eviction: !parameter.is_empty(),
+            eviction_check,
             policy: None,
+            has_memory_limit: false,
         })
     }
 
@@ -192,9 +209,11 @@ impl RedisNodes {
     async fn examine(&mut self, connection: &mut MultiplexedConnection) -> RedisResult<()> {
         let earlier = self.policy.take();
         let memory: Option<InfoDict> = ask(connection, "INFO", "memory").await?;
+        let limit: Option<u64> = memory.as_ref().and_then(|memory| memory.get("maxmemory"));
+        self.has_memory_limit = limit != Some(0);
         self.policy = memory.and_then(|memory| memory.get("maxmemory_policy"));
         if self.policy != earlier
-            && !self.refuses_eviction
+            && self.refusal().is_none()
             && let Some(problem) = self.eviction()
         {
             let warning = format!("redis at {}:{}: {problem}", self.current.host, self.current.port);
@@ -230,17 +249,21 @@ impl RedisNodes {
         ))
     }
 
-    /// With `eviction=refuse`, returns why the server of the latest connection must not be used, if there is a reason.
+    /// Returns why the server of the latest connection must not be used, if there is a reason.
     pub fn refusal(&self) -> Option<String> {
-        if !self.refuses_eviction {
-            return None;
-        }
-        match self.policy {
-            None => Some(
+        match self.eviction_check {
+            EvictionCheck::Default if self.has_memory_limit => {
+                let problem = self.eviction()?;
+                Some(format!(
+                    "{problem}, or append ?eviction=allow to redis.addr to accept that risk"
+                ))
+            }
+            EvictionCheck::Allow | EvictionCheck::Default => None,
+            EvictionCheck::Refuse if self.policy.is_none() => Some(
                 "eviction=refuse is set, but the client cannot read maxmemory-policy; allow the Redis user to run INFO"
                     .to_owned(),
             ),
-            Some(_) => self.eviction(),
+            EvictionCheck::Refuse => self.eviction(),
         }
     }
 

@@ -82,7 +82,11 @@ fn cases_of(kind: DatabaseKind) -> &'static [(&'static str, OwnServerCase)] {
             settings::connections_are_limited,
             settings::a_certificate_without_names_can_be_used
         ],
-        DatabaseKind::Postgres => &cases![settings::a_remote_host_needs_tls, settings::users_can_share_a_schema],
+        DatabaseKind::Postgres => &cases![
+            settings::a_remote_host_needs_tls,
+            settings::users_can_share_a_schema,
+            settings::commits_are_synchronous
+        ],
         DatabaseKind::Etcd => &cases![
             settings::an_ordinary_user_finds_a_member,
             credentials::an_etcd_client_certificate_can_be_rotated

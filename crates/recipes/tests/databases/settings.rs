@@ -52,7 +52,8 @@ pub async fn mysql_root(server: &Database) -> mysql_async::Conn {
     mysql_async::Conn::from_url(url).await.expect("connected")
 }
 
-/// A policy that evicts locks causes a warning, or an error on request. The holder of an evicted lock learns it at its next renewal.
+/// A server that evicts locks is refused. Without a memory limit, its policy only causes a warning. The holder of an evicted lock
+/// learns it at its next renewal.
 pub async fn eviction_is_reported(kind: DatabaseKind) {
     let server = Database::start_with(kind, &["--maxmemory-policy", "volatile-lru"]);
     let mut config = config(&server);
@@ -66,6 +67,16 @@ pub async fn eviction_is_reported(kind: DatabaseKind) {
     let lost = tokio::time::timeout(guard.valid_for(), guard.lost()).await;
     assert!(!lost.expect("before the lease ends").contains("renewed in time"));
 
+    server.redis_cli("config set maxmemory 100mb");
+    check_refused(&config, "eviction=allow").await;
+    let mut allowing = config.clone();
+    allowing.stores.redis.addr += "?eviction=allow";
+    assert!(is_granted(&connect(&allowing).await.0, "allowed").await);
+    server.redis_cli("acl setuser default -info");
+    assert!(is_granted(&connect(&config).await.0, "unknown policy").await);
+
+    server.redis_cli("acl setuser default +info");
+    server.redis_cli("config set maxmemory 0");
     config.stores.redis.addr += "?eviction=refuse";
     check_refused(&config, "set it to noeviction").await;
     server.redis_cli("config set maxmemory-policy noeviction");
@@ -89,6 +100,16 @@ pub async fn the_documented_permissions_suffice(kind: DatabaseKind) {
     let (locker, _) = connect(&config).await;
     assert!(is_granted(&locker, "k").await);
     locker.unlock("k").await.expect("held");
+}
+
+/// A lock is durable even if the database's default is to commit asynchronously.
+pub async fn commits_are_synchronous(kind: DatabaseKind) {
+    let server = Database::start(kind, None);
+    let config = config(&server);
+    server.psql("alter role postgres set synchronous_commit = off");
+    let (locker, _) = connect(&config).await;
+    server.psql("alter table distributed_locks add check (current_setting('synchronous_commit') = 'on')");
+    assert!(is_granted(&locker, "k").await);
 }
 
 /// Users with their own schemas are warned about the second table, and exclude each other if they name the schema.
