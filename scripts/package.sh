@@ -83,7 +83,7 @@ deb ticketlock-cli ticketlock libgcc-s1 "the command, without a service"
 install -D -m 644 -t "$root/lib/systemd/system" packaging/*.service packaging/*.timer
 # After a change of this file, dpkg asks each administrator who has edited it, which stops an unattended update.
 install -m 644 packaging/ticketlock.toml "$root/etc"
-install -m 755 packaging/postinst packaging/prerm packaging/postrm "$root/DEBIAN"
+install -m 755 packaging/{preinst,postinst,prerm,postrm} "$root/DEBIAN"
 echo /etc/ticketlock.toml >"$root/DEBIAN/conffiles"
 deb ticketlock ticketlock-cli "libgcc-s1, passwd" "the service and the command"
 

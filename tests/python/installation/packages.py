@@ -33,7 +33,15 @@ NIGHTS = 20
 def set_up_server(server: Account) -> str:
     """Returns the invitation."""
     (invitation,) = invitations("".join(map(server.follow, ON_SERVER)))
+    server.type("systemctl is-enabled ticketlock; systemctl is-active ticketlock")
     return invitation
+
+
+def service_state(host: Host) -> tuple[str, str]:
+    """Returns whether the service starts at boot, and whether it runs, in the words of systemd."""
+    show = "systemctl show ticketlock --value --property"
+    at_boot, now = host.run(f"{show} UnitFileState; {show} ActiveState").split()
+    return at_boot, now
 
 
 class JobHost(Host):
@@ -78,6 +86,32 @@ class PackagesTest(HostsTest):
         holder.expect_status(0)
         self.assertRegex(waiter.expect_status(0), f"acquired after .* from {url}")
         second.fail(77, "ticketlock lock other -- true")
+
+    def test_a_new_installation_grants_no_locks_until_it_is_set_up(self) -> None:
+        host = JobHost(self, 1)
+        root = Account(self, host, "root")
+        printed = host.run("apt install -y ./ticketlock_*.deb")
+        self.assertEqual(service_state(host), ("disabled", "inactive"))
+        root.fail(69, "ticketlock lock jobs/nightly --no-wait -- touch ran")
+        self.assertFalse((host.root / "root/ran").exists())
+
+        host.run("ticketlock init --dir locks locks.example.com")
+        self.assertEqual(service_state(host), ("disabled", "inactive"))
+
+        (for_one_host,) = re.findall(r"'(sudo systemctl .*)'", printed)
+        host.run(f"{for_one_host}; ticketlock lock jobs/nightly --quiet -- true")
+        self.assertEqual(service_state(host), ("enabled", "active"))
+
+    def test_a_reinstallation_only_starts_an_enabled_service(self) -> None:
+        host = JobHost(self, 1)
+        install = "dpkg --install ticketlock_*.deb"
+        host.run(f"{install}; dpkg --remove ticketlock; {install}")
+        self.assertEqual(service_state(host), ("disabled", "inactive"))
+
+        host.run(f"""systemctl enable --now ticketlock; token=$(ticketlock lock demo --detach --ttl 10m)
+            dpkg --remove ticketlock; {install}; ticketlock unlock demo --token "$token" """)
+        host.run(f"dpkg --purge ticketlock; {install}")
+        self.assertEqual(service_state(host), ("disabled", "inactive"))
 
     def test_three_commands_let_two_machines_exclude_each_other(self) -> None:
         hosts = [JobHost(self, number) for number in (1, 2)]
@@ -130,8 +164,8 @@ class PackagesTest(HostsTest):
     def test_a_nightly_job_runs_once(self) -> None:
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
         invitation = set_up_server(Account(self, server, "root"))
-        self.assertIn(
-            "uses the local server", others[0].run("apt install -y ./ticketlock_*.deb")
+        others[0].run(
+            "apt install -y ./ticketlock_*.deb; systemctl enable --now ticketlock"
         )
         self.assertIn(
             "no endpoint is set",
@@ -175,6 +209,7 @@ class PackagesTest(HostsTest):
             host.root / "root/earlier.deb",
         )
         host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
+            systemctl enable --now ticketlock
             token=$(ticketlock lock demo --detach --ttl 10m); echo '# mine' >>/etc/ticketlock.toml
             dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml
             systemctl is-active ticketlock-renew.timer
