@@ -47,4 +47,6 @@ EXPOSE 8476 8477
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s CMD ["/usr/local/bin/ticketlock", "health", "--socket-dir", "/data"]
 ENTRYPOINT ["/usr/local/bin/ticketlock"]
-CMD ["serve", "--listen", "0.0.0.0:8476", "--insecure", "--http", "0.0.0.0:8477"]
+# Without TLS and authentication, the server rejects this address unless the user sets TICKETLOCK_INSECURE=true. The addresses are flags,
+# because variables would override a configuration file that chooses loopback.
+CMD ["serve", "--listen", "0.0.0.0:8476", "--http", "0.0.0.0:8477"]

@@ -26,6 +26,8 @@ services:
     build: ..
     pull_policy: build
     environment:
+      # The demo has no TLS or authentication, so it only publishes its port on loopback.
+      TICKETLOCK_INSECURE: "true"
       # The dashboard links to the web page at this address.
       TICKETLOCK_ADVERTISE: http://localhost:8476
       TICKETLOCK_MONITORED_PREFIXES: billing/,jobs/,search/

@@ -8,7 +8,13 @@ from pathlib import Path
 from manual.examples import blocks
 from processes import Child
 from support.commands import run
-from support.containers import DEFAULT_ARGUMENTS, USER, Image, enter_new_network
+from support.containers import (
+    DEFAULT_ARGUMENTS,
+    INSECURE,
+    USER,
+    Image,
+    enter_new_network,
+)
 from support.paths import ROOT
 
 # The classic builder only knows the options --from and --chown, and neither here-documents nor another syntax.
@@ -40,7 +46,7 @@ class VolumeTest(unittest.TestCase):
         enter_new_network()
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         image = Image(folder, [])
-        self.container = image.command("data")
+        self.container = image.command("data", **INSECURE)
         self.volume = image.volumes / "data"
 
     def test_a_folder_of_another_user_names_the_command_that_helps(self) -> None:

@@ -88,10 +88,17 @@ class ImageTest(unittest.TestCase):
             f"-o remount,bind,ro {root}",
         )
         chroot = ["/usr/sbin/chroot", f"--userspec={config['User']}", root]
-        command = [*mounts, "env", "-i", *config["Env"], *chroot, *config["Entrypoint"]]
+        environment = [*mounts, "env", "-i", *config["Env"]]
+        program = [*chroot, *config["Entrypoint"]]
+        command = [*environment, *program]
 
         enter_new_network()
-        server = self.enterContext(Child(*command, *config["Cmd"]))
+        refusal = run(*command, *config["Cmd"], status=78).stderr
+        self.assertIn("TICKETLOCK_INSECURE=true", refusal)
+
+        server = self.enterContext(
+            Child(*environment, "TICKETLOCK_INSECURE=true", *program, *config["Cmd"])
+        )
         server.expect("listening grpc=")
         wait_for("health", lambda: run(*command, *HEALTH, status=None).returncode == 0)
         token = run(*command, "lock", "image/check", "--detach").stdout.strip()

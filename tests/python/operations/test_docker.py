@@ -200,6 +200,14 @@ class GuideTest(unittest.TestCase):
                     self.docker_run(self.server_options)
         return output
 
+    def test_the_default_command_needs_a_choice_and_names_both(self) -> None:
+        for variables in {}, {"TICKETLOCK_INSECURE": "false"}:
+            container = self.image.command("locks", **variables)
+            refusal = run(*container, *DEFAULT_ARGUMENTS, status=78).stderr
+            self.assertIn("TICKETLOCK_INSECURE=true", refusal)
+            self.assertIn("ticketlock init", refusal)
+        self.assertEqual(list((self.image.volumes / "locks").iterdir()), [])
+
     def test_a_lock_survives_the_secure_setup_and_an_update(self) -> None:
         self.follow("Start a server")
         stranger = self.client_image.command("client")
@@ -233,8 +241,10 @@ class GuideTest(unittest.TestCase):
     def test_compose_workers_take_turns_and_release_the_lock_when_stopped(self) -> None:
         services = yaml.safe_load(*blocks(GUIDE, "yaml"))["services"]
         server, worker = services["locks"], services["worker"]
-        self.assertEqual(server.keys(), {"image", "volumes"})
-        self.type(f"docker run -d -v {server['volumes'][0]} {server['image']}")
+        self.assertEqual(server.keys(), {"image", "environment", "volumes"})
+        options = [f"-e {name}={it}" for name, it in server["environment"].items()]
+        options += [f"-v {volume}" for volume in server["volumes"]]
+        self.type(f"docker run -d {' '.join(options)} {server['image']}")
 
         (dockerfile,) = blocks(GUIDE, "dockerfile")
         self.assertIn(f"COPY --from=ticketlock {PROGRAM} ", dockerfile)

@@ -13,6 +13,7 @@ from processes import Child
 from support.commands import run
 from support.containers import (
     DEFAULT_ARGUMENTS,
+    INSECURE,
     Image,
     address_warnings,
     enter_new_network,
@@ -33,14 +34,14 @@ class AddressWarningsTest(unittest.TestCase):
         self.image = Image(folder, [])
 
     def log_of(self, command: str, **variables: str) -> str:
-        container = self.image.command("locks", **variables)
+        container = self.image.command("locks", **INSECURE, **variables)
         with Child(*container, *shlex.split(command)) as server:
             server.expect("listening grpc=")
             return final_log(server)
 
     def check(self, command: str, expected: list[str], **variables: str) -> None:
         with self.subTest(command, **variables):
-            container = self.image.command("locks", **variables)
+            container = self.image.command("locks", **(INSECURE | variables))
             done = run(*container, *shlex.split(command), "--check-config")
             self.assertEqual(address_warnings(done.stderr), expected)
 

@@ -13,14 +13,16 @@ from support.paths import ROOT
 CLONE_NEWNET = 0x4000_0000
 
 
-def instructions(pattern: str) -> list[str]:
+def instructions(pattern: str, tree: Path = ROOT) -> list[str]:
     """Returns the rest of each line of the Dockerfile that begins with the pattern."""
-    return re.findall(rf"(?m)^{pattern} (.*)", (ROOT / "Dockerfile").read_text())
+    return re.findall(rf"(?m)^{pattern} (.*)", (tree / "Dockerfile").read_text())
 
 
 VARIABLES = instructions("ENV")
 (USER,) = instructions("USER")
 DEFAULT_ARGUMENTS = json.loads(*instructions("CMD"))
+# The variables with which the default command starts without TLS and authentication.
+INSECURE = {"TICKETLOCK_INSECURE": "true"}
 PROGRAM, *HEALTH = json.loads(*instructions("HEALTHCHECK .* CMD"))
 
 
@@ -36,8 +38,8 @@ def final_log(server: Child) -> str:
     return "\n".join(server.seen)
 
 
-def install_program(root: Path) -> None:
-    program = binary("TICKETLOCK_BIN")
+def install_program(root: Path, release: Path | None = None) -> None:
+    program = release / "ticketlock" if release else binary("TICKETLOCK_BIN")
     libraries = re.findall(r"/\S+", run("ldd", program).stdout)
     run("cp", "--parents", *libraries, root)
     run("install", "-D", program, f"{root}{PROGRAM}")
@@ -56,14 +58,20 @@ def with_mounts(*mounts: str) -> list[str]:
 
 
 class Image:
-    """Its containers are read-only, run as the image's user, and find each of `hosts` at the loopback address."""
+    """Its containers are read-only, run as the image's user, and find each of `hosts` at the loopback address.
 
-    def __init__(self, folder: Path, hosts: list[str]) -> None:
+    With `release`, the image has the program and the Dockerfile of that tree.
+    """
+
+    def __init__(
+        self, folder: Path, hosts: list[str], release: Path | None = None
+    ) -> None:
+        self.variables = instructions("ENV", release or ROOT)
         self.volumes = folder / "volumes"
         self.root = folder / "root"
         for name in "data", "dev", "etc", "proc":
             (self.root / name).mkdir(parents=True)
-        install_program(self.root)
+        install_program(self.root, release)
         (self.root / "dev/null").touch()
         (self.root / "etc/passwd").write_text(f"ticketlock:x:{USER}::/nonexistent:\n")
         self.hosts = self.root / "etc/hosts"
@@ -85,6 +93,6 @@ class Image:
             f"--types proc proc {self.root}/proc",
         )
         assignments = [f"{name}={value}" for name, value in variables.items()]
-        environment = ["env", "-i", "HOME=/nonexistent", *VARIABLES, *assignments]
+        environment = ["env", "-i", "HOME=/nonexistent", *self.variables, *assignments]
         chroot = ["/usr/sbin/chroot", f"--userspec={USER}", str(self.root)]
         return [*mounts, *environment, *chroot, PROGRAM]
