@@ -42,12 +42,13 @@ volume:
 # To add or remove `url` in an existing release, follow docs/operate/kubernetes-maintenance.md.
 database:
   # postgres://USER@HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT. Omit the password. For parameters, see docs/reference/stores.md.
+  # PostgreSQL connections default to sslmode=verify-full. For a database without TLS, append ?sslmode=disable.
   # By default, the servers compact the whole etcd cluster, which needs the root role if authentication is enabled.
   url: ""
   password:
     secret: ""
     key: password
-  # CA for verifying the database's certificate. Setting it makes TLS mandatory, unless the URL specifies a different `sslmode`.
+  # CA for verifying the database's certificate, in place of the public CAs in the image. For etcd, setting it also enables TLS.
   ca:
     secret: ""
     key: ca.crt

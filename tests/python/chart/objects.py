@@ -227,6 +227,15 @@ class ObjectsTest(unittest.TestCase):
         volume = volumes[mounts["/dev/shm"]["name"]]
         self.assertEqual(volume["emptyDir"]["medium"], "Memory")
 
+    def test_insecure_is_passed_exactly_if_a_secret_is_missing(self) -> None:
+        for names in [], ["tls"], ["access"], ["tls", "access"]:
+            secrets = {name: SECURE[name] for name in names}
+            release = Release({**IMAGE, **secrets, "insecure": True})
+            expected = 0 if len(names) == 2 else 1
+            self.assertEqual(
+                release.container["args"].count("--insecure"), expected, names
+            )
+
     def test_pods_are_restricted_and_reachable(self) -> None:
         single, several = Release(SECURE), Release(SEVERAL)
         for release in (single, several):

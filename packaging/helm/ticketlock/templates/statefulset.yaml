@@ -70,7 +70,8 @@ spec:
             {{- if .Values.tls.secret }}
             - --tls-cert=/etc/ticketlock/tls/tls.crt
             - --tls-key=/etc/ticketlock/tls/tls.key
-            {{- else }}
+            {{- end }}
+            {{- if not (and .Values.tls.secret .Values.access.secret) }}
             - --insecure
             {{- end }}
             {{- if .Values.access.secret }}
