@@ -18,11 +18,13 @@ import yaml
 from processes import BOUND_SECONDS, Child, binary, free_port
 from support.certificates import create_certificate
 from support.commands import run
-from support.containers import VARIABLES, address_warnings
+from support.containers import VARIABLES, address_warnings, enter_new_network
 from support.etcd import ETCDCTL, running_etcd
+from support.paths import ROOT
 from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
+from support.releases import baseline_tree
 
-from chart.rendering import IMAGE, SECURE, Release, Tree, create_files, example
+from chart.rendering import CHART, IMAGE, SECURE, Release, Tree, create_files, example
 
 PASSWORD = "p@ss:w/rd?&%$(A)"
 RULE = '[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n'
@@ -45,6 +47,7 @@ class Pod:
 
     def __init__(self, release: Release, number: int, folder: Path) -> None:
         self.release = release
+        self.program: str | Path = binary("TICKETLOCK_BIN")
         metadata = release.objects["StatefulSet"]["metadata"]
         self.name = f"{metadata['name']}-{number}"
         self.root = folder / str(number)
@@ -126,14 +129,15 @@ class Pod:
         assert ".svc" not in f"{arguments} {self.env}", (
             f"the pod does not have this name in the cluster: {arguments} {self.env}"
         )
-        self.check_no_address_warnings(arguments)
-        self.child = Child(binary("TICKETLOCK_BIN"), *arguments, env=self.env)
+        self.check_real_addresses()
+        self.child = Child(self.program, *arguments, env=self.env)
         return self.child
 
-    def check_no_address_warnings(self, arguments: list[str]) -> None:
-        """A real pod inherits the image's variables, which enable these warnings."""
+    def check_real_addresses(self) -> None:
+        """A real pod listens on all interfaces, and inherits the image's variables, which enable the address warnings."""
+        arguments = map(self.expand, self.release.container["args"])
         env = dict(variable.split("=") for variable in VARIABLES) | self.env
-        done = run(binary("TICKETLOCK_BIN"), *arguments, "--check-config", env=env)
+        done = run(self.program, *arguments, "--check-config", env=env)
         assert not address_warnings(done.stderr), done.stderr
 
     def execute(self, *arguments: str, status: int = 0) -> str:
@@ -192,8 +196,9 @@ class ServersTest(unittest.TestCase):
         )
         return file.read_text() + RULE
 
-    def install(self, values: Tree) -> list[Pod]:
-        release = Release(values)
+    def install(self, values: Tree, tree: Path | None = None) -> list[Pod]:
+        """With `tree`, uses the chart and the program of that release. The pods get the volumes of any earlier ones."""
+        release = Release(values, chart=(tree or ROOT) / CHART.relative_to(ROOT))
         self.assertNotIn(PASSWORD, str(release.objects))
         pods = [
             Pod(release, number, self.folder)
@@ -201,6 +206,8 @@ class ServersTest(unittest.TestCase):
         ]
         (endpoint,) = re.findall(r"TICKETLOCK_ENDPOINT=(\S+)", release.notes)
         for pod in pods:
+            if tree:
+                pod.program = tree / "ticketlock"
             pod.mount(self.secrets)
             self.start(pod)
             endpoint = pod.translate(endpoint)
@@ -371,8 +378,55 @@ class ServersTest(unittest.TestCase):
         self.assertIn("WARNING", pod.release.notes)
         self.lock("demo")
 
+    def test_an_upgrade_with_the_same_values_keeps_the_locks(self) -> None:
+        for name, values, client in [
+            ("secure", SECURE, self.client),
+            ("plain", {**IMAGE, "insecure": True}, {}),
+            (
+                "only-tls",
+                {**IMAGE, "insecure": True, "tls": SECURE["tls"]},
+                {"TICKETLOCK_CA": self.client["TICKETLOCK_CA"]},
+            ),
+        ]:
+            with self.subTest(name):
+                self.client = client
+                (old,) = self.install(values, baseline_tree())
+                token = self.lock(name)
+                self.assertEqual(old.child.stop(), 0)
+
+                (new,) = self.install(values)
+                self.assertIn(token, self.command("show", name))
+                self.assertEqual(new.child.stop(), 0)
+                shutil.rmtree(new.root)
+
+    def test_an_upgrade_on_postgresql_without_tls_names_the_step(self) -> None:
+        """The database is not on loopback, so its URL now defaults to verify-full."""
+        enter_new_network()
+        run("ip", "address", "add", "192.0.2.1/32", "dev", "lo")
+        data = self.folder / "postgres"
+        create_postgres_data(data, "--username=locks")
+        (data / "pg_hba.conf").write_text("host all all all trust\n")
+        port = self.enterContext(running_postgres(data, "-h192.0.2.1"))
+        url = f"postgres://locks@192.0.2.1:{port}/postgres"
+        values = {**SECURE, "database": {"url": url}}
+
+        (old,) = self.install(values, baseline_tree())
+        token = self.lock("demo")
+        self.assertEqual(old.child.stop(), 0)
+
+        with Pod(Release(values), 0, self.folder).start() as refused:
+            refused.expect("sslmode=disable")
+
+        self.install({**SECURE, "database": {"url": f"{url}?sslmode=disable"}})
+        self.assertIn(token, self.command("show", "demo"))
+
     def check_two_servers(
-        self, url: str, key: str = "demo", is_fixed: bool = False, **secrets: Tree
+        self,
+        url: str,
+        key: str = "demo",
+        is_fixed: bool = False,
+        is_restored: bool = False,
+        **secrets: Tree,
     ) -> None:
         """The standby passes its probes and leads clients to the active server. A lock survives an update of both."""
         self.secrets |= {
@@ -388,6 +442,9 @@ class ServersTest(unittest.TestCase):
         pods = self.install(
             {**SECURE, "replicas": 2, "fixedAddresses": is_fixed, "database": database}
         )
+        if is_restored:
+            # The first pod has started first, so it is the active one.
+            pods[0].execute("end-pause", "--yes", "--reason=test")
         token = self.lock(key)
         active, standby = sorted(pods, key=lambda pod: pod.get("/readyz"))
         self.assertEqual((active.get("/readyz"), standby.get("/readyz")), (200, 503))
@@ -445,7 +502,11 @@ class ServersTest(unittest.TestCase):
         query = "&".join(f"{name}={self.folder}/{it}" for name, it in files.items())
         self.command("restore", backup, f"{url}?{query}")
         self.check_two_servers(
-            url, key="new", is_fixed=True, clientCertificate={"secret": "client"}
+            url,
+            key="new",
+            is_fixed=True,
+            is_restored=True,
+            clientCertificate={"secret": "client"},
         )
         self.assertIn(token, self.command("show", "demo"))
 
