@@ -28,7 +28,7 @@
 #                    This is the workspace:medium suite.
 #   test-slow        Runs all other integration tests, including the four non-Rust clients' scenarios and most documentation examples.
 #   test-long        Runs load tests, fault injection, journeys and a few simulator seeds.
-#   test-chart       Checks the Helm chart, and starts servers with its arguments and files. Requires helm or micromamba.
+#   test-chart       Checks the Helm chart, and starts servers with its arguments. Requires helm or micromamba, and the Git history.
 #   test-pipelines   Runs the GitHub Action and the GitLab template in emulators and simulated runners. Requires micromamba.
 #
 # Release gate:

@@ -393,7 +393,7 @@ case $goal in
     ;;
   chart)
     command -v helm >/dev/null || conda helm kubernetes-helm
-    need openssl:openssl
+    need git:git ip:iproute2 openssl:openssl
     servers
     prometheus
     python scripts/requirements.txt

@@ -45,7 +45,8 @@ def for_release_page(markdown: str, address: str) -> str:
 
 
 def check_image(archive: Path) -> None:
-    container = output_of("docker", "run", "--detach", "--network=none", UNTESTED_IMAGE)
+    options = ["--detach", "--network=none", "--env=TICKETLOCK_INSECURE=true"]
+    container = output_of("docker", "run", *options, UNTESTED_IMAGE)
     try:
         with tempfile.TemporaryDirectory() as folder:
             output_of("tar", "-C", folder, "-xf", archive, "./bin/ticketlock")

@@ -313,6 +313,7 @@ SUITES = {
             "*/installation/release_files.py",
             "*/installation/packages.py",
             "*/installation/production.py",
+            "*/installation/upgrades.py",
         ],
     ),
 }
