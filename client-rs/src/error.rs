@@ -314,6 +314,15 @@ impl Error {
         Self::from_client(FailureKind::Unimplemented, "UNIMPLEMENTED", message)
     }
 
+    /// The error for two endpoints whose servers are independent of each other.
+    pub(crate) fn different_stores(first: &str, second: &str) -> Self {
+        let message = format!(
+            "the servers at {first} and {second} use different stores, so both could grant the same lock; configure \
+             only one of these endpoints, or give the servers a shared PostgreSQL or etcd store"
+        );
+        Self::from_client(FailureKind::FailedPrecondition, "DIFFERENT_STORES", message)
+    }
+
     fn from_client(kind: FailureKind, reason: &str, message: String) -> Self {
         Self::Failed(Box::new(Failure {
             kind,

@@ -7,7 +7,6 @@ import (
 	"io"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -41,8 +40,6 @@ type shared struct {
 	paths map[string]*pathChoice
 	// The DNS cache, keyed by the hostname of a server or proxy.
 	names map[string]*hostName
-	// The client has warned that its endpoints cannot be standbys.
-	hasWarnedOfEndpoints atomic.Bool
 }
 
 func (s *shared) start(work func()) {
@@ -387,7 +384,14 @@ func (c *connection) read(l *link) error {
 			return token.explain(err)
 		}
 		if message.Welcome != nil {
-			c.warnIfStandalone(l.endpoint, message.Welcome.Store)
+			// Order: compare the stores before the session sees the Welcome, which makes it send its lock requests.
+			if conflict := c.compareStores(l, message.Welcome, token); conflict != nil {
+				c.update(l, func(time.Duration) {
+					c.keepPath(l)
+					c.fail(conflict, true)
+				})
+				return conflict
+			}
 		}
 		c.update(l, func(now time.Duration) {
 			if !c.session.welcomed {

@@ -92,13 +92,11 @@ func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
 	t.Parallel()
 	hanging := startServer(t)
 	other := startServer(t)
+	// The client would reject the pair if both servers responded when it first connects.
+	other.hang()
 	client := newTestClient(t, ClientOptions{Endpoints: hanging.address + "," + other.address})
 	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
-	// On a busy machine, the first server can respond so slowly that the client acquires the lock from the second instead.
-	observer := newTestClient(t, ClientOptions{Endpoints: other.address})
-	if len(must(observer.Get(background, "k")).Holders) > 0 {
-		hanging = other
-	}
+	other.resume()
 	// Disable heartbeats, so that only a ping can detect that the server hangs.
 	client.mu.Lock()
 	client.connections[client.settings.endpoints][0].session.roundAt = never

@@ -113,6 +113,8 @@ func (p *process) hang() {
 	must(syscall.Wait4(p.Process.Pid, nil, syscall.WUNTRACED, nil))
 }
 
+func (p *process) resume() { must(0, p.Process.Signal(syscall.SIGCONT)) }
+
 func runCommand(arguments ...string) string {
 	command := exec.Command(program, arguments...)
 	command.Stderr = os.Stderr

@@ -1,12 +1,10 @@
 //! Creates the client for a subcommand, and follows redirects to a key's partition.
 
-use std::sync::Once;
 use std::time::Duration;
 
 use ticketlock_client::{Client, ClientBuilder, Error};
 
 use super::args::connection::{ConnectionArgs, ServerArgs, builder_for, is_forbidden};
-use super::output::print_message;
 
 /// Pause before the next attempt to reconnect to a server.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -57,7 +55,7 @@ pub async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
 /// Connects for calls that depend on the identity, so an unreadable access token is always an error.
 pub async fn connect_as_identity(connection: &ConnectionArgs) -> anyhow::Result<Client> {
     let builder = client_builder(connection)?.read_as_operator(true);
-    Ok(builder.connect().await.inspect(warn_about_endpoints)?)
+    Ok(builder.connect().await?)
 }
 
 /// Connects for queries, without the access token if its file is unreadable and the admin socket can be used instead.
@@ -70,21 +68,10 @@ async fn connect_to_read(server: &ServerArgs, builder: impl Fn() -> ClientBuilde
         && client.is_server_local()
         && may_read_all(&client).await
     {
-        warn_about_endpoints(&client);
         return Ok(client);
     }
     let builder = credentials.apply(builder())?.read_as_operator(true);
-    Ok(builder.connect().await.inspect(warn_about_endpoints)?)
-}
-
-/// Warns if the other endpoints cannot be standbys of the client's server. A command can create several clients, so
-/// this prints at most once per process. `lock --quiet` and `backup` do not call it: the endpoints are often names of
-/// one server, and cron would mail the warning after every run.
-pub fn warn_about_endpoints(client: &Client) {
-    static WARNED: Once = Once::new();
-    if let Some(warning) = client.endpoint_warning() {
-        WARNED.call_once(|| print_message(&format!("warning: {warning}")));
-    }
+    Ok(builder.connect().await?)
 }
 
 async fn may_read_all(client: &Client) -> bool {

@@ -360,26 +360,24 @@ async fn the_end_of_max_hold_is_named_without_a_server() {
     assert_eq!(guard.lost().await, LostReason::MaxHold);
 }
 
-/// Goal: the warning about a server that cannot have standbys also covers endpoints that are set later.
+/// Goal: a lazy client compares the stores of the endpoints that it has when it first connects, on every attempt.
 #[tokio::test(flavor = "multi_thread")]
-async fn new_endpoints_are_checked_against_the_store() {
-    let (first, second) = (serve().await, serve().await);
-    let unused = format!("127.0.0.1:{}", free_port());
-    let client = client(first, "ann").await;
-    assert_eq!(client.endpoint_warning(), None);
-
+async fn a_lazy_client_rejects_independent_servers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = start_file_server(dir.path(), None).await;
+    let (first, second) = (server.address, serve().await);
+    let builder = Client::builder().endpoint(format!("127.0.0.1:{}", free_port()));
+    let client = builder.connect_lazy().expect("valid");
     client
-        .set_endpoints([format!("http://{first}"), unused.clone()])
+        .set_endpoints([first.to_string(), second.to_string()])
         .expect("valid");
-    let warning = client.endpoint_warning().expect("the first server has a memory store");
-    assert!(warning.contains(&first.to_string()), "{warning}");
 
-    // The client does not probe this server, so it learns the store type from the session's `Welcome`.
-    client
-        .set_endpoints([format!("http://{second}"), unused])
-        .expect("valid");
-    assert_eq!(client.endpoint_warning(), None);
+    for _ in 0..3 {
+        let error = client.lock("k").await.expect_err("both servers could grant the lock");
+        assert_eq!(error.reason(), "DIFFERENT_STORES", "{error}");
+        assert!(!error.is_retryable());
+    }
+
+    client.set_endpoints([second.to_string()]).expect("valid");
     let _guard = client.lock("k").await.expect("free");
-    let warning = client.endpoint_warning().expect("the second server has a memory store");
-    assert!(warning.contains(&second.to_string()), "{warning}");
 }

@@ -22,7 +22,7 @@ from github_runs import (
     workflow_with,
 )
 from gitlab_runner import read
-from processes import free_port
+from processes import Server, free_port
 from project import KEY, Run, output_of
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
@@ -353,12 +353,18 @@ class ModelTest(cases.SignalCases, ActionCases):
     def test_separate_inputs_replace_an_invitation(self) -> None:
         self.check_green(self.start("v1", self.without_invitation({})))
 
-    def test_several_endpoints_for_a_file_store_get_one_warning(self) -> None:
+    def test_an_unreachable_endpoint_is_ignored(self) -> None:
         endpoints = {"endpoint": f"{self.endpoint},https://localhost:{free_port()}"}
+        self.check_green(self.start("v1", self.without_invitation(endpoints)))
+
+    def test_two_independent_servers_are_red(self) -> None:
+        port = free_port()
+        settings = f"--config={self.setup}/ticketlock.toml"
+        self.enterContext(Server(settings, listen=f"127.0.0.1:{port}"))
+        endpoints = {"endpoint": f"{self.endpoint},https://localhost:{port}"}
         run = self.start("v1", self.without_invitation(endpoints))
-        self.check_green(run)
-        self.assertRegex(run.log, "::warning.*cannot be its standbys")
-        self.assertEqual(run.log.count("cannot be its standbys"), 1, run.log)
+        self.check_red(run, "::error.*use different stores")
+        self.check_end()
 
     def test_an_invitation_can_be_wrapped_but_not_redirected(self) -> None:
         wrapped = f"{self.invitation[:72]}\r\n> {self.invitation[72:]}"

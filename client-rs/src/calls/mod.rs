@@ -429,14 +429,6 @@ impl Client {
         self.inner.connections.is_local()
     }
 
-    /// Returns the warning that the client logs if its other endpoints cannot be standbys of the current server.
-    /// This is for the CLI, which has no `tracing` subscriber. It sends no RPC.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn endpoint_warning(&self) -> Option<String> {
-        self.inner.connections.endpoint_warning()
-    }
-
     /// Returns the version of the server, its limits and other information.
     ///
     /// # Errors

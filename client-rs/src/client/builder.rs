@@ -89,7 +89,7 @@ impl Default for ClientBuilder {
                 resolver: Resolver::System,
                 expected_store: Arc::default(),
                 endpoint_names: Arc::default(),
-                has_warned_of_endpoints: Arc::default(),
+                is_reconnect: false,
                 proxy: None,
                 user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
                 log,
@@ -272,6 +272,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Skips the comparison of the endpoints' stores. This is for the CLI, which creates a second client to release the
+    /// lock of a process that has died.
+    #[doc(hidden)]
+    pub fn skip_store_check(mut self) -> Self {
+        self.transport.is_reconnect = true;
+        self
+    }
+
     /// Lets an admin tool on the server's machine query locks even if its credentials lack the `inspect` permission.
     /// Default: false.
     ///
@@ -405,7 +413,8 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`Error::Connect`] if no server responds. [`Error::Argument`] if an endpoint, the owner or a certificate is
-    /// invalid, or if two settings conflict.
+    /// invalid, or if two settings conflict. [`Error::Failed`] with the reason `DIFFERENT_STORES` if two endpoints lead
+    /// to independent servers, which could both grant the same lock.
     pub async fn connect(mut self) -> Result<Client, Error> {
         let owner = self.complete_settings()?;
         let background = Background::choose(self.handle.take())?;

@@ -123,10 +123,11 @@ pub(crate) struct ConnectOptions {
 
 /// Sends unlock requests from a new thread, as a last resort when the client's runtime shuts down while locks are still
 /// held. Does nothing with a custom [`Dial`], which stops working when its runtime shuts down.
-pub(crate) fn unlock_on_new_thread(options: ConnectOptions, requests: Vec<UnlockRequest>) {
+pub(crate) fn unlock_on_new_thread(mut options: ConnectOptions, requests: Vec<UnlockRequest>) {
     if options.dial.is_some() {
         return;
     }
+    options.transport.is_reconnect = true;
     let unlock = async move {
         let Ok(connections) = Connections::connect(&options.urls, &options.transport, None).await else {
             return;

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use crate::net::connector::{HTTPS, KnownServer, names_of, server, servers};
 use crate::net::lookups::Lookups;
 use crate::net::options::TransportOptions;
 use crate::net::probe::{ASK_NEXT_AFTER, Answer, Problem, TRY_OTHER_ROUTE_AFTER, probe, probe_addresses};
-use crate::net::standalone;
+use crate::net::store_check::compare_stores;
 use crate::platform::Dial;
 
 /// Bound: the concurrent streams per connection, even if the peer allows more. A proxy's upstream limit can be lower
@@ -72,8 +71,8 @@ struct ConnectionsState {
     /// Slow DNS resolution has delayed the latest search.
     was_delayed: bool,
     store: Option<KnownStore>,
-    /// The type of the current server's store, such as `file`. Empty until that server has reported it.
-    store_type: String,
+    /// The client has used a server. Until then, each search compares the endpoints' stores.
+    has_connected: bool,
     is_version_0_1: bool,
     /// The current server has reported its admin socket, which it does only for clients on the same machine.
     is_local: bool,
@@ -115,6 +114,8 @@ struct Search {
     redirects_left: usize,
     /// A standby has responded, and may take over soon.
     has_standby: bool,
+    /// The index and response of the client's first server, which must not be used before the stores are compared.
+    unchecked: Option<(usize, Answer)>,
 }
 
 impl Search {
@@ -128,6 +129,7 @@ impl Search {
             failures: Vec::new(),
             redirects_left: REDIRECTS_MAX,
             has_standby: false,
+            unchecked: None,
         }
     }
 
@@ -164,6 +166,15 @@ impl Search {
 }
 
 impl ConnectionsState {
+    /// Returns true if a search has to compare the endpoints' stores before any channel is used.
+    fn needs_store_check(&self) -> bool {
+        !self.has_connected && self.servers.len() > 1
+    }
+
+    fn needs_first_server(&self) -> bool {
+        self.channels.is_empty() || self.needs_store_check()
+    }
+
     /// Makes the endpoint at `index` the current one.
     ///
     /// Fails if it reports a different store than the known one, because both stores could grant the same lock. A new
@@ -196,7 +207,7 @@ impl ConnectionsState {
         // The search may have added a server by following a standby's redirect.
         server.transport.endpoint_names.set(names_of(&self.servers));
         self.store = Some(KnownStore { id: info.store_id, url });
-        self.store_type = info.store;
+        self.has_connected = true;
         self.is_version_0_1 = info.version.starts_with("0.1.");
         self.is_local = !info.admin_socket.is_empty();
 
@@ -244,6 +255,7 @@ impl Connections {
         };
         let state = ConnectionsState {
             servers: servers(urls, &transport, dial.as_ref())?,
+            has_connected: transport.is_reconnect,
             ..ConnectionsState::default()
         };
         Ok(Self {
@@ -256,7 +268,7 @@ impl Connections {
 
     /// Searches for a server if the client has not connected to one yet.
     pub(crate) async fn find_first_server(self: &Arc<Self>) -> Result<(), Error> {
-        while self.state().channels.is_empty() {
+        while self.state().needs_first_server() {
             self.fail_over(self.generation()).await?;
         }
         Ok(())
@@ -369,7 +381,7 @@ impl Connections {
             if has_just_searched && let Some(error) = &state.last_error {
                 return Err(error.clone());
             }
-            if state.channels.is_empty() { 0 } else { state.index + 1 }
+            if state.needs_first_server() { 0 } else { state.index + 1 }
         };
         self.find_server(next).await
     }
@@ -399,8 +411,7 @@ impl Connections {
                 biased;
                 is_found = self.ask_servers(&mut search, &lookups) => {
                     if is_found {
-                        self.warn_about_endpoints();
-                        return Ok(());
+                        return self.check_first_server(search, &lookups).await;
                     }
                     true
                 }
@@ -439,6 +450,20 @@ impl Connections {
                 deadline.set(sleep(self.transport.connect_timeout));
             }
         }
+    }
+
+    /// Compares the stores if the search has found the client's first server, and then switches to that server.
+    async fn check_first_server(&self, search: Search, lookups: &Lookups) -> Result<(), Error> {
+        let Some((index, answer)) = search.unchecked else {
+            return Ok(());
+        };
+        if let Err(error) = compare_stores(&answer, &search.servers, lookups, &self.transport).await {
+            self.state().finish_search(Some(error.clone()));
+            return Err(error);
+        }
+        // This cannot fail, because the client knows no store yet.
+        let _ = self.state().switch_to(search.generation, index, answer);
+        Ok(())
     }
 
     fn start_lookups(&self, servers: &[KnownServer]) -> Arc<Lookups> {
@@ -481,6 +506,10 @@ impl Connections {
                         known.id.clone_from(&info.store_id);
                     }
                     self.on_standby(search, index, &info);
+                }
+                Ok(answer) if self.state().needs_store_check() => {
+                    search.unchecked = Some((index, answer));
+                    return true;
                 }
                 Ok(answer) => match self.state().switch_to(search.generation, index, answer) {
                     Ok(()) => return true,
@@ -574,7 +603,7 @@ impl Connections {
         // Behind a proxy, the client cannot tell whether the endpoint has other addresses.
         let uses_proxy = servers.get(current).is_some_and(|server| server.proxy().is_some());
         let has_other_servers = servers.len() > 1 || has_other_addresses || uses_proxy;
-        if !has_other_servers {
+        if !has_other_servers || self.state().needs_store_check() {
             return false;
         }
 
@@ -653,25 +682,9 @@ impl Connections {
         self.transport.expected_store.set(id);
     }
 
-    /// Records the store type from a `Welcome`, for a server that the client has reached without probing it.
-    pub(crate) fn set_store_type(&self, store_type: String) {
-        self.state().store_type = store_type;
-        self.warn_about_endpoints();
-    }
-
-    /// Returns a warning if the client has several endpoints, although the current server cannot have standbys.
-    pub(crate) fn endpoint_warning(&self) -> Option<String> {
-        let state = self.state();
-        standalone::warning(state.servers.get(state.index)?, &state.store_type, &state.servers)
-    }
-
-    /// Logs the [`endpoint_warning`](Self::endpoint_warning), at most once per client.
-    fn warn_about_endpoints(&self) {
-        if let Some(warning) = self.endpoint_warning()
-            && !self.transport.has_warned_of_endpoints.swap(true, Ordering::Relaxed)
-        {
-            self.transport.log.write(move || tracing::warn!("{warning}"));
-        }
+    /// Records that a server has responded on a stream. A channel can reach its server without a search.
+    pub(crate) fn mark_connected(&self) {
+        self.state().has_connected = true;
     }
 
     /// Returns the error for a DNS lookup that the search for a server is still waiting for, if there is one.
@@ -731,7 +744,6 @@ impl Connections {
             state.index = 0;
             // The user has deliberately switched servers, so accept a different store.
             state.store = None;
-            state.store_type.clear();
             self.expect_store(Vec::new());
             state.channels = match servers.first() {
                 Some(server) => vec![self.lazy_channel(server)],
@@ -745,8 +757,6 @@ impl Connections {
         state.servers = servers;
         // A search in progress uses indexes into the old list. Bump the generation so that its result is discarded.
         state.generation += 1;
-        drop(state);
-        self.warn_about_endpoints();
         Ok(())
     }
 

@@ -16,7 +16,7 @@ pub(crate) mod options;
 pub(crate) mod probe;
 pub(crate) mod proxy;
 mod server_io;
-mod standalone;
+mod store_check;
 mod stream_limit;
 pub(crate) mod tls;
 pub(crate) mod token;

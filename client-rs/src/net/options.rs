@@ -1,7 +1,6 @@
 //! The configuration shared by all of a client's connections.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tonic::codegen::http::HeaderMap;
@@ -37,8 +36,8 @@ pub(crate) struct TransportOptions {
     pub expected_store: Arc<ExpectedStore>,
     /// Like `expected_store`, separate for each keyspace partition.
     pub endpoint_names: Arc<EndpointNames>,
-    /// True once the client has warned that its endpoints cannot be standbys. Shared by all keyspace partitions.
-    pub has_warned_of_endpoints: Arc<AtomicBool>,
+    /// True if the connection only cleans up after an earlier client, and so skips the comparison of stores.
+    pub is_reconnect: bool,
     pub proxy: Option<Arc<ProxySettings>>,
     /// Sent with all calls, and to the proxy.
     pub user_agent: String,

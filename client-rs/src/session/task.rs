@@ -165,12 +165,10 @@ impl SessionTask {
     }
 
     /// Records which server responded on a new stream, and logs the end of an outage.
-    fn on_first_response(&mut self, welcome: Option<&v1::Welcome>) {
+    fn on_first_response(&mut self) {
         if let Some(inner) = self.inner.upgrade() {
             self.endpoint = inner.connections.url();
-            if let Some(welcome) = welcome.filter(|welcome| !welcome.store.is_empty()) {
-                inner.connections.set_store_type(welcome.store.clone());
-            }
+            inner.connections.mark_connected();
         }
         if self.is_reconnecting {
             self.is_reconnecting = false;
@@ -302,7 +300,7 @@ impl SessionTask {
                 message = responses.next() => match message {
                     Ok(Some(message)) => {
                         if !has_received {
-                            self.on_first_response(message.welcome.as_ref());
+                            self.on_first_response();
                         }
                         self.session.on_message(message);
                         if !has_received {

@@ -14,6 +14,11 @@ import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type CallHeaders, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
 import { Stalls } from "./stalls.js";
+import {
+  compareStores,
+  endpointsToCheck,
+  type Welcome,
+} from "./store-check.js";
 import type { Delivery, Observer } from "./ticket.js";
 import { describeRejection, explainRejection } from "./tokens.js";
 import {
@@ -291,7 +296,9 @@ export class Connection {
     };
     const listener = {
       onMessage: (response: SessionResponse) =>
-        this.onMessage(stream, response),
+        response.welcome
+          ? void this.onWelcome(stream, response, response.welcome)
+          : this.onMessage(stream, response),
       onEnd: (error: TicketlockError = endedEarly()) =>
         this.fail(stream, error),
     };
@@ -302,6 +309,38 @@ export class Connection {
       this.wake();
     });
     return stream;
+  }
+
+  /** Order: compares the endpoints' stores before the session sees the first `Welcome`, which makes it send its lock requests. */
+  private async onWelcome(
+    stream: Stream,
+    response: SessionResponse,
+    welcome: Welcome,
+  ): Promise<void> {
+    const { servers } = this;
+    const { endpoint } = stream.transport;
+    const others = endpointsToCheck(servers, endpoint, welcome);
+    if (others.length > 0) {
+      stream.awaitingSince = this.session.runMs;
+      const conflict = await compareStores(
+        servers,
+        endpoint,
+        welcome,
+        others,
+        stream.headers,
+      );
+      if (stream !== this.stream) {
+        return;
+      }
+      if (conflict) {
+        this.fail(stream, conflict);
+        return;
+      }
+    }
+
+    servers.hasConnected = true;
+    servers.rememberStore(welcome.storeId);
+    this.onMessage(stream, response);
   }
 
   private onMessage(stream: Stream, response: SessionResponse): void {
@@ -325,10 +364,6 @@ export class Connection {
     }
     stream.heardAt = now;
     stream.awaitingSince = this.session.runMs;
-    if (response.welcome) {
-      this.servers.rememberStore(response.welcome.storeId);
-      this.servers.warnIfStandalone(stream.transport, response.welcome.store);
-    }
     this.session.onMessage(response, now);
     const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
     if (standby) {

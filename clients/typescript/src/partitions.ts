@@ -6,7 +6,6 @@ import { messageOf, TicketlockError } from "./errors.js";
 import { Servers, type Identity } from "./servers.js";
 import { Session } from "./session.js";
 import { isEncrypted } from "./settings.js";
-import { StandaloneCheck } from "./standalone.js";
 
 /** Bound: cached prefix routes. A store has at most 1,000 prefixes. */
 const ROUTES_MAX = 2_000;
@@ -49,7 +48,6 @@ export class Partitions {
   readonly first: Partition;
   private readonly byEndpoints = new Map<string, Partition>();
   private readonly byPrefix = new Map<string, Partition>();
-  private readonly standalone = new StandaloneCheck();
 
   constructor(
     urls: string[],
@@ -113,7 +111,7 @@ export class Partitions {
 
   /** Returns the partition with these servers, and creates it if it is new. */
   private at(urls: string[]): Partition {
-    const servers = new Servers(urls, this.identity, this.standalone);
+    const servers = new Servers(urls, this.identity);
     const name = [...servers.endpoints].sort().join();
     const partition =
       this.byEndpoints.get(name) ??

@@ -19,7 +19,6 @@ import {
   type TokenSource,
 } from "./settings.js";
 import type { Network } from "./sockets.js";
-import { StandaloneCheck } from "./standalone.js";
 import { Transport } from "./transport.js";
 
 /** The minimum interval between connection attempts. */
@@ -45,6 +44,8 @@ export interface CallHeaders {
 
 export class Servers {
   readonly endpoints: string[];
+  /** True once a session has accepted a `Welcome` from these servers. */
+  hasConnected = false;
   private current: string;
   /** The endpoint that a standby has named as the active server. It may be unreachable, so it is only used after a successful probe. */
   private advertised: string | undefined;
@@ -63,7 +64,6 @@ export class Servers {
   constructor(
     urls: string[],
     private readonly identity: Identity,
-    private readonly standalone = new StandaloneCheck(),
   ) {
     this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.network = {
@@ -108,11 +108,6 @@ export class Servers {
       // Copy the ID, because it is a view into a larger buffer.
       this.network.storeId = Buffer.from(storeId);
     }
-  }
-
-  /** Warns if the other endpoints cannot be standbys of the server behind `transport`, given the type of its store. */
-  warnIfStandalone(transport: Transport, store: string | undefined): void {
-    this.standalone.onWelcome(transport.endpoint, store, this.endpoints);
   }
 
   /** Fetches the store ID if the connection needed DNS resolution. A client without a session gets no `Welcome` to learn it from. */

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use ticketlock_client::{Client, Error, LockInfo};
 
 use crate::cli::args::connection::ConnectionArgs;
-use crate::cli::client::{connect, connect_as_identity, operator_builder, warn_about_endpoints};
+use crate::cli::client::{connect, connect_as_identity, operator_builder};
 use crate::cli::output::{Format, print_json, printable};
 use crate::cli::standby;
 
@@ -23,7 +23,6 @@ pub async fn as_operator<T>(
 
     // Order: connect without the token first, so that a server that is down costs one connect timeout instead of two.
     let without_token = operator_builder(connection).connect().await?;
-    warn_about_endpoints(&without_token);
     if !connection.server.credentials.has_token() {
         return Ok(act(&without_token).await?);
     }

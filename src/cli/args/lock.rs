@@ -254,8 +254,7 @@ pub struct LockArgs {
     /// one status line that updates in place.
     #[arg(short, long)]
     pub verbose: bool,
-    /// Suppress messages about waiting or an unavailable lock, and the warning about endpoints that cannot be standbys.
-    /// Errors and the command's output are still printed.
+    /// Suppress messages about waiting or an unavailable lock. Errors and the command's output are still printed.
     #[arg(short, long, conflicts_with = "verbose")]
     pub quiet: bool,
     #[command(flatten)]

@@ -17,7 +17,7 @@ use serde_json::json;
 use ticketlock::config::values::parse_positive;
 
 use super::args::connection::ConnectionArgs;
-use super::client::{builder_without_owner, default_owner, warn_about_endpoints};
+use super::client::{builder_without_owner, default_owner};
 use super::output::{Format, header, print_json, status_line, table};
 use super::signals::{self, ForwardedSignals};
 use measure::{BenchResult, PhaseResult, Stopwatch};
@@ -98,7 +98,6 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
             .plain_streams(args.plain)
             .connect()
             .await?;
-        warn_about_endpoints(&client);
         clients.push(client);
     }
 

@@ -14,7 +14,7 @@ use super::progress::WaitReporter;
 use super::shared_connection::ConnectionTracker;
 use super::supervised_command::SupervisedCommand;
 use crate::cli::args::LockArgs;
-use crate::cli::client::{Redirects, client_builder, host_name, warn_about_endpoints};
+use crate::cli::client::{Redirects, client_builder, host_name};
 use crate::cli::output::{print_message, printable, short_duration};
 use crate::cli::supervisor::cleanup::OpenRequest;
 
@@ -67,11 +67,7 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
         }
     }
 
-    let client = result?;
-    if !args.quiet {
-        warn_about_endpoints(&client);
-    }
-    Ok(client)
+    result
 }
 
 /// The reason why the lock was not acquired.

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::cli::args::connection::{CredentialArgs, builder_for};
-use crate::cli::client::{Redirect, Redirects, default_owner, is_moving, warn_about_endpoints};
+use crate::cli::client::{Redirect, Redirects, default_owner, is_moving};
 use crate::cli::output::{Format, print_json};
 use crate::cli::signals::{ForwardedSignals, exit_code};
 
@@ -280,7 +280,6 @@ async fn connect_clients(args: &VerifyArgs, recorder: &Arc<Recorder>) -> anyhow:
             .plain_streams(number % 4 == 3)
             .connect()
             .await?;
-        warn_about_endpoints(&client);
         clients.push(LoadClient::new(number, client, Arc::clone(recorder)));
     }
     Ok(clients)

@@ -22,7 +22,7 @@ use super::settings_file::SettingsFile;
 use crate::cli::act::action::confirm;
 use crate::cli::args::connection::{ACCOUNTS_FOLDER, FILE_IN_HOME, HOST_FILE, builder_for, client_files, user_file};
 use crate::cli::args::setup::JoinArgs;
-use crate::cli::client::{RETRY_PAUSE, warn_about_endpoints};
+use crate::cli::client::RETRY_PAUSE;
 use crate::cli::invitation::{Invitation, parse_unexpired};
 use crate::cli::output::{print_line, print_message, printable, shell_word};
 use crate::cli::read::survey;
@@ -183,10 +183,8 @@ async fn try_connection(invitation: &Invitation, tls: &ClientTls) -> anyhow::Res
     loop {
         let builder = builder_for(&invitation.endpoints).tls(tls.clone());
         let error = match builder.token(&invitation.token)?.connect().await {
-            Ok(client) => {
-                warn_about_endpoints(&client);
-                return Ok(client.server_url());
-            }
+            Ok(client) => return Ok(client.server_url()),
+            Err(error) if error.reason() == "DIFFERENT_STORES" => return Err(error).context("failed to join"),
             Err(error) => error,
         };
 

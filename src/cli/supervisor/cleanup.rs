@@ -55,7 +55,7 @@ impl OpenRequest {
     }
 
     async fn try_to_abandon(&self) -> Result<(), Error> {
-        let builder = builder_for(&self.endpoints).owner(&self.owner);
+        let builder = builder_for(&self.endpoints).owner(&self.owner).skip_store_check();
         let client = self.credentials.apply(builder)?.connect().await?;
         client.abandon(&self.key, self.id).await.map(drop)
     }

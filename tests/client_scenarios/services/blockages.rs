@@ -36,13 +36,8 @@ pub fn a_blocked_log_does_not_withhold_the_signal(form: Form) {
     let server = ServerProcess::start();
     let runtime = Runtime::new().expect("a runtime");
     let proxy = start_proxy(&runtime, &server);
-    let mut endpoints = format!("http://{}", proxy.address);
-    if form == Form::Java {
-        // Java logs nothing about an outage, but its event loop warns that a memory store cannot have standbys.
-        endpoints += &format!(",http://localhost:{}", proxy.address.port());
-    }
     let (log, stderr) = full_socket();
-    let (language, mut command) = form.agent(&endpoints);
+    let (language, mut command) = form.agent(&format!("http://{}", proxy.address));
     let mut agent = Agent::spawn(language, command.stderr(stderr));
     agent.ask(RUN, "began");
 
@@ -53,9 +48,8 @@ pub fn a_blocked_log_does_not_withhold_the_signal(form: Form) {
     let warning = match form {
         Form::Rust => "lock lost",
         Form::Python | Form::Asyncio => "lost",
-        Form::Java => "cannot be its standbys",
         // These log nothing until the callback ignores its cancellation.
-        Form::TypeScript | Form::Go => "still running",
+        Form::TypeScript | Form::Java | Form::Go => "still running",
     };
     let mut lines = BufReader::new(log).lines();
     assert!(lines.any(|line| line.expect("the warning arrives").contains(warning)));

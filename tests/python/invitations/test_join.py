@@ -119,12 +119,11 @@ class JoinTest(unittest.TestCase):
         urls = f"{self.site.urls[0]},https://localhost:{port}"
         line = self.site.run("invite", "jobs", "--address", urls)
         with Server(settings, listen=f"127.0.0.1:{port}"):
-            output = self.user.run("join", stdin=line)
-            self.assertIn("different stores", output)
-            self.assertEqual(output.count("cannot be its standbys"), 1, output)
             self.site.server.expect("the new tokens and rules apply")
-            self.assertRegex(self.user.run("health"), "WARNING .* different stores")
-            self.assertIn('"different_stores"', self.user.run("health", "-o", "json"))
+            output = self.user.run("join", stdin=line, status=64)
+            self.assertIn("use different stores", output)
+            self.assertFalse((self.user.folder / "client.token").exists())
+        self.user.run("join", stdin=line)
         self.assertNotIn("WARNING", self.user.run("health"))
 
     def test_standbys_and_partitions_have_no_different_stores(self) -> None:
@@ -142,7 +141,9 @@ class JoinTest(unittest.TestCase):
         urls += "," + serve("partition=orders")
         self.assertNotIn("different", self.user.run("health", f"--endpoint={urls}"))
         urls += "," + serve("partition=default&prefix=other/")
-        self.assertIn("different", self.user.run("health", f"--endpoint={urls}"))
+        health = ["health", f"--endpoint={urls}"]
+        self.assertRegex(self.user.run(*health), "WARNING .* different stores")
+        self.assertIn('"different_stores"', self.user.run(*health, "-o", "json"))
 
     def test_the_files_of_root_get_advice(self) -> None:
         self.user.run("join", stdin=self.site.invitation)

@@ -11,6 +11,7 @@ retried unlock may be unable to tell whether the first attempt released the lock
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
@@ -27,6 +28,7 @@ from ticketlock._servers import Failure, Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
 from ticketlock._stalls import Stalls
+from ticketlock._store_check import StoreCheck, endpoints_to_check
 from ticketlock._tokens import LATE_TOKEN, TokenSource
 from ticketlock.errors import Error, Unavailable
 
@@ -74,6 +76,8 @@ class Connection:
         # The session's link, and its stream ID, which is 0 until the stream starts.
         self._main: Link | None = None
         self._stream = 0
+        # Set while the client's first `Welcome` is held back from the session.
+        self._store_check: StoreCheck | None = None
         self._spare: Link | None = None
         # Spare links select their server independently, because a proxy that is
         # shutting down keeps serving the session but rejects new connections.
@@ -108,6 +112,7 @@ class Connection:
 
     def close(self, error: Exception) -> None:
         self._is_closed = True
+        self._cancel_store_check()
         for link in self._links:
             self._close_link(link)
         self._main = None
@@ -184,10 +189,43 @@ class Connection:
             # server than the link's `GetServerInfo` call.
             if not link.accepts_store(message.welcome.store_id):
                 return self._fail_session(link.error(OTHER_STORE))
+            # Order: compare the stores before the session sees the `Welcome`, which
+            # makes it send its lock requests.
+            if others := endpoints_to_check(self.servers, message.welcome):
+                return self._start_store_check(message, others)
             self.servers.set_store_id(message.welcome.store_id)
-            self.servers.warn_if_standalone(message.welcome.store)
         self._ping_at = now + _PING_SECONDS
         self.session.on_message(message, now)
+
+    def _start_store_check(
+        self, message: _messages.SessionResponse, others: Sequence[SplitResult]
+    ) -> None:
+        self._store_check = StoreCheck(
+            self._loop,
+            self.servers.current(),
+            message.welcome.store_id,
+            self._stream_headers,
+            functools.partial(self._on_store_checked, message),
+        )
+        for endpoint in others:
+            self._store_check.ask(self._settings, endpoint)
+
+    def _on_store_checked(
+        self, message: _messages.SessionResponse, error: Error | None
+    ) -> None:
+        self._store_check = None
+        if error:
+            self._fail_session(error, keeps_server=True)
+        elif self._main:
+            self.servers.set_store_id(message.welcome.store_id)
+            self._main.awaiting_since = None
+            self._on_session_response(self._main, message, clock())
+        self._step()
+
+    def _cancel_store_check(self) -> None:
+        if self._store_check:
+            self._store_check.cancel()
+            self._store_check = None
 
     def _on_unary_response(
         self, link: Link, call_id: int, response: _messages.Message | Error, now: float
@@ -420,6 +458,7 @@ class Connection:
 
         The next step closes the links that have no unary calls in flight.
         """
+        self._cancel_store_check()
         failure = self._main.failure() if self._main else Failure.ERROR
         if self._main and self._main.channel:
             self._main.channel.http.cancel(self._stream)

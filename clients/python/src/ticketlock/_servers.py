@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import enum
-import logging
 from collections.abc import Sequence
 from urllib.parse import SplitResult
 
@@ -59,27 +58,6 @@ class Servers:
     def set_store_id(self, store_id: bytes) -> None:
         self._settings.store_ids[self.endpoints] = store_id
 
-    def warn_if_standalone(self, store: str) -> None:
-        """Warns, once per client, if the other endpoints cannot be standbys.
-
-        `store` is the type of the current server's store. This is not an error, because
-        the endpoints may be several addresses of that server.
-        """
-        if store not in ("file", "memory") or self._settings.has_warned_of_endpoints:
-            return
-        if len(set(map(_host_and_port, self.endpoints))) == 1:
-            return
-        self._settings.has_warned_of_endpoints = True
-        # A log handler that raises must not break the session.
-        with contextlib.suppress(Exception):
-            logging.getLogger("ticketlock").warning(
-                "the server at %s uses a %s store, so the other endpoints cannot be "
-                "its standbys, and a second server could grant the same lock; "
-                "configure only one endpoint, or use a shared PostgreSQL or etcd store",
-                _host_and_port(self.current()),
-                store,
-            )
-
     def begin_search(self) -> None:
         """Starts a new server search, in which earlier DNS results count as cached."""
         self.resolver = Resolver(self._settings.names)
@@ -118,8 +96,3 @@ class Servers:
                 endpoint = self._settings.parse_referral(named, source)
                 if endpoint != self._ignored or now >= self._ignored_until:
                     self._advertised = endpoint
-
-
-def _host_and_port(endpoint: SplitResult) -> str:
-    """Returns the part that all spellings of a URL share, without any password."""
-    return endpoint.netloc.rpartition("@")[2].lower()

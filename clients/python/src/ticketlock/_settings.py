@@ -90,8 +90,6 @@ class Settings:
         self.names = Names()
         # The store ID from the latest `Welcome`, keyed by each partition's endpoints.
         self.store_ids: dict[tuple[SplitResult, ...], bytes] = {}
-        # True once the client has warned that its endpoints cannot be standbys.
-        self.has_warned_of_endpoints = False
         inherited = _variable("TICKETLOCK_TOKEN_FILE")
         if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)

@@ -60,6 +60,10 @@ final class Connection implements Transport.Listener {
   private Attempt attempt;
 
   private Transport transport;
+
+  /** Set while the client's first welcome is held back from the session. */
+  private StoreCheck storeCheck;
+
   private long retryAt;
   private long tokenCheckAt;
 
@@ -101,6 +105,7 @@ final class Connection implements Transport.Listener {
     long now = Clock.now();
     session.tick(now);
     checkLookup(now);
+    checkStores();
     checkTimeouts();
     session.setLookupDelay(session.isWelcomed() ? null : search.delay);
     if (session.isWelcomed()) {
@@ -164,9 +169,50 @@ final class Connection implements Transport.Listener {
       return;
     }
     attempt.lookupProblem = null;
+
+    // Order: compare the stores before the session sees its first welcome and sends its requests.
+    if (message.hasWelcome() && !session.knowsStore()) {
+      List<Endpoint> others = StoreCheck.endpointsToCheck(servers, message.getWelcome());
+      if (!others.isEmpty()) {
+        startStoreCheck(message, others);
+        return;
+      }
+    }
+    deliver(message);
+  }
+
+  private void startStoreCheck(SessionResponse message, List<Endpoint> others) {
+    unansweredSince = Clock.NEVER;
+    storeCheck = new StoreCheck(servers.current(), message);
+    for (Endpoint other : others) {
+      storeCheck.add(new StoreProbe(loop, settings, search, other));
+    }
+  }
+
+  private void checkStores() {
+    if (storeCheck == null || !storeCheck.step(session.runTime())) {
+      return;
+    }
+    TicketlockException conflict = storeCheck.conflict();
+    SessionResponse message = storeCheck.message;
+    closeStoreCheck();
+    if (conflict == null) {
+      deliver(message);
+    } else {
+      fail(conflict, true);
+    }
+  }
+
+  private void closeStoreCheck() {
+    if (storeCheck != null) {
+      storeCheck.close();
+      storeCheck = null;
+    }
+  }
+
+  private void deliver(SessionResponse message) {
     if (message.hasWelcome()) {
       shareStore(message.getWelcome().getStoreId());
-      settings.standalone.onWelcome(servers, message.getWelcome().getStore());
     }
 
     if (message.getTurnNotice() && JvmShutdown.hasBegun()) {
@@ -582,6 +628,7 @@ final class Connection implements Transport.Listener {
   }
 
   private void closeTransport() {
+    closeStoreCheck();
     if (transport != null) {
       transport.close();
     }

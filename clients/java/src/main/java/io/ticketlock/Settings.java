@@ -18,7 +18,6 @@ final class Settings {
   final List<Endpoint> endpoints;
   final Proxies proxies = new Proxies(System.getenv());
   final Log log = new Log();
-  final StandaloneCheck standalone = new StandaloneCheck(log);
   final String owner;
   final long timeout;
   final boolean followsPartitions;

@@ -259,7 +259,11 @@ final class Transport {
 
   /** Returns the concurrent stream limit from the peer's HTTP/2 SETTINGS. */
   private int streamsMax() {
-    Http2ConnectionHandler http2 = firstSocket.get().pipeline().get(Http2ConnectionHandler.class);
+    NioSocketChannel socket = firstSocket.get();
+    if (socket == null) {
+      return Integer.MAX_VALUE;
+    }
+    Http2ConnectionHandler http2 = socket.pipeline().get(Http2ConnectionHandler.class);
     return http2 == null ? Integer.MAX_VALUE : http2.connection().local().maxActiveStreams();
   }
 

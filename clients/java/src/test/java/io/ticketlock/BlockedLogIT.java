@@ -64,12 +64,16 @@ class BlockedLogIT extends WithServers {
   }
 
   @Test
-  void aClientWorksAndClosesWhileAWarningAboutItsEndpointsIsBlocked() throws Exception {
-    String address = serve("").address();
-    Client client = connect(address + "," + address.replace("127.0.0.1", "localhost"));
-    Future<Void> blocked = blockLogAt(address.replaceFirst(".*:", ":") + " uses a memory store");
-    assertTrue(inThread(() -> client.lock("k").release()).get(30, TimeUnit.SECONDS));
+  void aClientWorksAndClosesWhileAWarningIsBlocked() throws Exception {
+    Client client = connect(serve("").address());
+    Future<Void> blocked = blockLogAt("blocked/close");
+    inThread(
+        () -> {
+          client.lock("blocked/close");
+          return client.lock("blocked/close");
+        });
     blocked.get();
+    assertTrue(inThread(() -> client.lock("k").release()).get(30, TimeUnit.SECONDS));
     client.close();
   }
 

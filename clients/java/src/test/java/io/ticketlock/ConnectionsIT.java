@@ -152,12 +152,12 @@ class ConnectionsIT extends WithServers {
     Server first = serve("");
     Server second = serve("");
     CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    // The client would reject the pair if both servers responded when it first connects.
+    hang(second);
     Client client = connect(first.address() + "," + second.address());
     client.lock("k", new LockOptions().ttl(Duration.ofHours(1)).onLost(lost::complete));
-    // On a busy machine, the first server can respond so slowly that the client takes the lock from
-    // the second one.
-    boolean isAtSecond = connect(second.address()).get("k").getHoldersCount() > 0;
-    hang(isAtSecond ? second : first);
+    run("sh", "-c", "kill -CONT " + second.process().pid());
+    hang(first);
     // This usually takes 5 s. SessionTest checks with a clock of its own that the client does not
     // wait for the next regular heartbeat.
     assertEquals("STORE_CHANGED", lost.get(60, TimeUnit.SECONDS).reason());
