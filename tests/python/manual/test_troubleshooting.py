@@ -73,6 +73,9 @@ class MessagesTest(LocalTest):
         )
 
     def test_messages_of_jobs_that_do_not_run(self) -> None:
+        self.start(
+            "ticketlock serve --store memory: --listen localhost:9476 --http off"
+        ).expect("listening grpc=")
         self.check_messages(
             "A job does not run",
             """ticketlock freeze frozen --for 1h --reason test
@@ -80,6 +83,7 @@ class MessagesTest(LocalTest):
             ticketlock lock deploy --sequence 2 -- true
             ticketlock lock deploy --sequence 1 -- true
             ticketlock lock nested -- ticketlock lock nested --verbose --wait 5s -- true
+            ticketlock lock key --endpoint localhost:8476,localhost:9476 -- true
             ticketlock lock staging --permits 1 -- true""",
         )
 
@@ -87,7 +91,6 @@ class MessagesTest(LocalTest):
         self.check_messages(
             "A job is terminated or runs twice",
             """ticketlock lock slow --every day --max-hold 2s -- sleep 600
-            ticketlock lock key --endpoint http://localhost:8476,http://localhost:1 -- true
             setpriv --bounding-set=-kill --inh-caps=-kill \\
                 ticketlock lock other-user --max-hold 2s --on-lost kill -- \\
                 setpriv --reuid=65534 sleep 6""",
