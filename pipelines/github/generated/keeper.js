@@ -1373,29 +1373,6 @@ function isInRange(address, range) {
   return list.check(address, family);
 }
 
-// ../../clients/typescript/src/standalone.ts
-var StandaloneCheck = class {
-  hasWarned = false;
-  /** Checks the `store` type that the server at `current` has reported. Older servers report none. */
-  onWelcome(current, store, endpoints) {
-    if (this.hasWarned || store !== "file" && store !== "memory") {
-      return;
-    }
-    const address = addressOf(current);
-    if (endpoints.every((url) => addressOf(new URL(url)) === address)) {
-      return;
-    }
-    this.hasWarned = true;
-    process.emitWarning(
-      `the server at ${address} uses a ${store} store, so the other endpoints cannot be its standbys, and a second server could grant the same lock; configure only one endpoint, or use a shared PostgreSQL or etcd store`,
-      { code: "TICKETLOCK_STANDALONE_SERVER" }
-    );
-  }
-};
-function addressOf(url) {
-  return `${url.hostname}:${hostAndPort(url).port}`;
-}
-
 // ../../clients/typescript/src/transport.ts
 import {
   connect as connect3,
@@ -2202,9 +2179,8 @@ var RETRY_MS = 200;
 var PROBE_MS = 1e3;
 var Servers = class {
   /** Throws if an endpoint is invalid, or if the access token would be sent to it insecurely. */
-  constructor(urls, identity, standalone = new StandaloneCheck()) {
+  constructor(urls, identity) {
     this.identity = identity;
-    this.standalone = standalone;
     this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.network = {
       hosts: this.endpoints.map((url) => hostAndPort(new URL(url)).host),
@@ -2215,8 +2191,9 @@ var Servers = class {
     this.current = this.endpoints[0];
   }
   identity;
-  standalone;
   endpoints;
+  /** True once a session has accepted a `Welcome` from these servers. */
+  hasConnected = false;
   current;
   /** The endpoint that a standby has named as the active server. It may be unreachable, so it is only used after a successful probe. */
   advertised;
@@ -2257,10 +2234,6 @@ var Servers = class {
     if (storeId) {
       this.network.storeId = Buffer.from(storeId);
     }
-  }
-  /** Warns if the other endpoints cannot be standbys of the server behind `transport`, given the type of its store. */
-  warnIfStandalone(transport, store) {
-    this.standalone.onWelcome(transport.endpoint, store, this.endpoints);
   }
   /** Fetches the store ID if the connection needed DNS resolution. A client without a session gets no `Welcome` to learn it from. */
   async learnStore(transport, headers) {
@@ -5719,6 +5692,45 @@ var Stalls = class {
   }
 };
 
+// ../../clients/typescript/src/store-check.ts
+var STEP_MS2 = 50;
+var STEP_COUNT = 8;
+function endpointsToCheck(servers, current, { store }) {
+  if (servers.hasConnected || store !== "file" && store !== "memory") {
+    return [];
+  }
+  return servers.endpoints.filter(
+    (url) => addressOf(new URL(url)) !== addressOf(current)
+  );
+}
+async function compareStores(servers, current, { storeId }, others, headers) {
+  const transports = others.map((url) => servers.connect(url));
+  const done = new AbortController();
+  let conflict;
+  const answers = transports.map(async (transport) => {
+    const info = await transport.call(GET_SERVER_INFO, headers, {});
+    if (storeId && info.storeId?.equals(storeId) === false) {
+      conflict ??= differentStores(current, transport.endpoint);
+      done.abort();
+    }
+  });
+  void Promise.allSettled(answers).then(() => done.abort());
+  for (let step = 0; step < STEP_COUNT; step++) {
+    await sleep(STEP_MS2, done.signal);
+  }
+  transports.forEach((transport) => transport.close());
+  return conflict;
+}
+function differentStores(first, second) {
+  return new TicketlockError(
+    "DIFFERENT_STORES",
+    `the servers at ${addressOf(first)} and ${addressOf(second)} use different stores, so both could grant the same lock; configure only one of these endpoints, or give the servers a shared PostgreSQL or etcd store`
+  );
+}
+function addressOf(url) {
+  return `${url.hostname}:${hostAndPort(url).port}`;
+}
+
 // ../../clients/typescript/src/connection.ts
 var PING_MS = 3e3;
 var IDLE_MS2 = 3e5;
@@ -5918,7 +5930,7 @@ var Connection = class {
       heldBack: 0
     };
     const listener = {
-      onMessage: (response) => this.onMessage(stream, response),
+      onMessage: (response) => response.welcome ? void this.onWelcome(stream, response, response.welcome) : this.onMessage(stream, response),
       onEnd: (error = endedEarly()) => this.fail(stream, error)
     };
     transport.open(SESSION, headers, listener, (send2) => {
@@ -5928,6 +5940,32 @@ var Connection = class {
       this.wake();
     });
     return stream;
+  }
+  /** Order: compares the endpoints' stores before the session sees the first `Welcome`, which makes it send its lock requests. */
+  async onWelcome(stream, response, welcome) {
+    const { servers } = this;
+    const { endpoint } = stream.transport;
+    const others = endpointsToCheck(servers, endpoint, welcome);
+    if (others.length > 0) {
+      stream.awaitingSince = this.session.runMs;
+      const conflict = await compareStores(
+        servers,
+        endpoint,
+        welcome,
+        others,
+        stream.headers
+      );
+      if (stream !== this.stream) {
+        return;
+      }
+      if (conflict) {
+        this.fail(stream, conflict);
+        return;
+      }
+    }
+    servers.hasConnected = true;
+    servers.rememberStore(welcome.storeId);
+    this.onMessage(stream, response);
   }
   onMessage(stream, response) {
     const now = clock();
@@ -5947,10 +5985,6 @@ var Connection = class {
     }
     stream.heardAt = now;
     stream.awaitingSince = this.session.runMs;
-    if (response.welcome) {
-      this.servers.rememberStore(response.welcome.storeId);
-      this.servers.warnIfStandalone(stream.transport, response.welcome.store);
-    }
     this.session.onMessage(response, now);
     const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
     if (standby) {
@@ -7063,7 +7097,6 @@ var Partitions = class {
   first;
   byEndpoints = /* @__PURE__ */ new Map();
   byPrefix = /* @__PURE__ */ new Map();
-  standalone = new StandaloneCheck();
   get all() {
     return [...this.byEndpoints.values()];
   }
@@ -7109,7 +7142,7 @@ var Partitions = class {
   }
   /** Returns the partition with these servers, and creates it if it is new. */
   at(urls) {
-    const servers = new Servers(urls, this.identity, this.standalone);
+    const servers = new Servers(urls, this.identity);
     const name = [...servers.endpoints].sort().join();
     const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
     this.byEndpoints.set(name, partition);
