@@ -256,7 +256,9 @@ fn the_lock_of_a_dead_client_is_released_at_once() {
         let held = lock(&mut locks, calls::stream_scoped("k", "a")).await;
         let mut held = held.expect("free");
         granted(&mut held).await;
-        let mut waiting = lock(&mut locks, request("k", "a2")).await.expect("in the queue");
+        let mut waiting = lock(&mut locks, calls::stream_scoped("k", "a2"))
+            .await
+            .expect("in the queue");
         queued(&mut waiting).await;
         (held, waiting)
     });
