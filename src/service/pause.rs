@@ -138,7 +138,8 @@ fn log_stored_pause(duration: Duration) {
         tracing::warn!(
             ?duration,
             "grants are paused because the store was restored from a backup or lost locks that may still be in use; to \
-             resume before their leases expire, stop the holders of those locks and run `ticketlock end-pause`"
+             resume before their leases expire, stop the holders of those locks and run \
+             `ticketlock end-pause --reason TEXT`"
         );
     }
 }

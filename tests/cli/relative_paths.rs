@@ -41,6 +41,24 @@ fn the_store_is_next_to_the_file() {
 }
 
 #[test]
+fn a_store_next_to_the_target_of_a_link_is_not_abandoned() {
+    let [own, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let file = own.path().join("locks.toml");
+    fs::write(&file, "store = 'file:data'").expect("written");
+    drop(ServerProcess::spawn(&mut serve(&file, own.path())));
+
+    let link = elsewhere.path().join("locks.toml");
+    std::os::unix::fs::symlink(&file, &link).expect("linked");
+    let output = serve(&link, elsewhere.path()).arg("--check-config").output();
+    let output = output.expect("the process runs");
+    assert_eq!(output.status.code(), Some(78));
+    assert_has(
+        &String::from_utf8_lossy(&output.stderr),
+        &["next to the file that it links to"],
+    );
+}
+
+#[test]
 fn a_store_under_the_working_directory_is_not_abandoned() {
     let folder = tempfile::tempdir().expect("a directory");
     let folder = folder.path().canonicalize().expect("a path");

@@ -221,7 +221,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 None => {}
             }
             print_line(&format!(
-                "grants will be paused for {} after the start; if all holders have stopped, run `ticketlock end-pause`",
+                "grants will be paused for {} after the start; if all holders have stopped, run \
+                 `ticketlock end-pause --reason TEXT`",
                 short_duration(backup.pause)
             ))?;
             print_line(&format!("fencing tokens start above {tokens_above}"))?;

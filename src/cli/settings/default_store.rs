@@ -23,8 +23,8 @@ pub fn find_problem() -> Option<String> {
     if is_used_folder(&StoreUrl::File(former.to_owned())) {
         let former = std::path::absolute(former).unwrap_or_else(|_| former.to_owned());
         return Some(format!(
-            "no store is configured, and the working directory has a store that is no longer the default. Starting on \
-             another store could grant its locks twice. To keep using it, pass --store {}",
+            "no store is configured, and the working directory contains one. Starting on the default store \
+             instead could grant its locks twice. To keep using it, pass --store {}",
             shell_word(&format!("file:{}", former.display()))
         ));
     }

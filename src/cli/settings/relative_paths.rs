@@ -25,8 +25,10 @@ const FILE_PARAMETERS: [&str; 7] = [
 pub struct PathResolver {
     /// The file's absolute directory. `None` for a pipe or standard input, whose paths stay as they are.
     directory: Option<PathBuf>,
-    /// Set if a path also exists under the working directory, as a different file. Either could be the intended one,
-    /// and the wrong store would grant locks that are held.
+    /// The directory of the file's target, which differs if the file is a symbolic link.
+    target_directory: Option<PathBuf>,
+    /// Set if a path also exists under the working directory or `target_directory`, as a different file.
+    /// Either could be the intended one, and the wrong store would grant locks that are held.
     pub ambiguity: Option<String>,
 }
 
@@ -43,8 +45,10 @@ impl PathResolver {
             .as_deref()
             .and_then(Path::parent)
             .filter(|directory| !is_descriptor(directory));
+        let target = file.as_deref().and_then(|file| file.canonicalize().ok());
         Self {
             directory: directory.map(Path::to_owned),
+            target_directory: target.as_deref().and_then(Path::parent).map(Path::to_owned),
             ambiguity: None,
         }
     }
@@ -121,15 +125,23 @@ impl PathResolver {
         let resolved = directory.join(path);
 
         let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        let local = identity(path);
-        if local.is_some() && local != identity(&resolved) {
-            let local = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-            self.ambiguity = Some(format!(
-                "this relative path is resolved against the configuration file, to {}, but it also exists under the \
-                 working directory. To keep using that one, replace it with the absolute path {}",
-                shown_path(&resolved),
-                shown_path(&local)
-            ));
+        let beside_target = self.target_directory.as_ref().map(|directory| directory.join(path));
+        let others = [
+            (std::path::absolute(path).ok(), "under the working directory"),
+            (beside_target, "next to the file that it links to"),
+        ];
+        for (other, place) in others {
+            if let Some(other) = other
+                && identity(&other).is_some_and(|found| Some(found) != identity(&resolved))
+            {
+                self.ambiguity = Some(format!(
+                    "this relative path is resolved against the configuration file, to {}, but it also exists {place}. \
+                     To keep using that one, replace it with the absolute path {}",
+                    shown_path(&resolved),
+                    shown_path(&other)
+                ));
+                break;
+            }
         }
         resolved
     }
