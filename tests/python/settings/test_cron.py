@@ -60,9 +60,9 @@ class CronTest(UserFilesTest):
         expected += [
             "anonymous",
             "exit 77",
-            "token file missing",
+            "token file /etc/ticketlock/missing",
             "exit 64",
-            "token file missing",
+            "token file /etc/ticketlock/missing",
             "exit 64",
             "NOT_FOUND",
             "client.toml, line 1: endpont",
