@@ -216,11 +216,17 @@ pub trait Store: Send + Sync + 'static {
         0
     }
 
-    /// Returns the remaining grant pause, which may be zero, if this server is active and its records are in doubt
-    /// after a rollback.
+    /// Returns the remaining grant pause, which may be zero, if this server is active and its store was just
+    /// restored, or its records are in doubt after a rollback.
     #[doc(hidden)]
     fn pause_after_rollback(&self) -> Option<Duration> {
         None
+    }
+
+    /// Returns true if a restore is the only reason for that pause, so that no record is in doubt.
+    #[doc(hidden)]
+    fn is_restore_pause(&self) -> bool {
+        false
     }
 
     /// Ends the grant pause after a rollback, including for the next active server. The records stay in doubt.

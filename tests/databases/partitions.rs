@@ -92,7 +92,9 @@ fn check_restore(kind: DatabaseKind) {
         for name in order {
             installation.restore(name, name, 0);
         }
-        let (default, _orders) = (installation.serve("default"), installation.serve("eu-orders"));
+        let (default, orders) = (installation.serve("default"), installation.serve("eu-orders"));
+        ask(&default, "end-pause --yes --reason=restored", 0);
+        ask(&orders, "end-pause --yes --reason=restored", 0);
         wait_until("the address of the other partition is known", || {
             default.run(&["show", "orders/ledger"]).status.success()
         });

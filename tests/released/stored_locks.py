@@ -190,15 +190,6 @@ def pack(folder: Path, archive: Path) -> None:
                 tar.add(path, path.name, filter=without_owner)
 
 
-def confirm_holders(server: Server, tokens: list[int]) -> None:
-    """Renews each lock. Until then, a restored server does not know whether it was released after the backup."""
-    for fields, token in zip(HOLDERS, tokens, strict=True):
-        item = {"key": fields["key"], "fencing_token": token}
-        renewal = api.RenewRequest(items=[item])
-        (result,) = server.locks.Renew(renewal, timeout=BOUND_SECONDS).results
-        assert result.status == api.RENEW_STATUS_RENEWED, result
-
-
 def check(store: Path, samples: Path, *, is_restored: bool = False) -> None:
     """Uses each lock as its client would after an update."""
     version, expected = samples.name, json.loads((samples / "locks.json").read_text())
@@ -208,17 +199,14 @@ def check(store: Path, samples: Path, *, is_restored: bool = False) -> None:
     assert found.items() <= expected.items(), found
     with Server(PRESENT, f"file:{store}") as server:
         for old, new in zip(expected["locks"], listed(server), strict=True):
-            # A backup may lack a later hold, so a restored store does not pass on an outcome.
-            if is_restored and "pendingOutcome" in old:
-                old["pendingOutcome"] = {}
             assert old == new, f"\nstored {old}\nfound  {new}"
         if is_restored:
             server.end_pause()
-            confirm_holders(server, expected["tokens"])
         *queue, (stream, event) = waiters(server, version, 2)
         assert [event.queued.position for _, event in queue] == [0, 1, 2]
-        granted = (event if event.HasField("granted") else next(stream)).granted
-        assert (granted.previous_outcome == OUTCOME) != is_restored, granted
+        assert (
+            event if event.HasField("granted") else next(stream)
+        ).granted.previous_outcome == OUTCOME
         for number, (fields, token) in enumerate(
             zip(HOLDERS, expected["tokens"], strict=True)
         ):

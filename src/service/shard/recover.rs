@@ -183,7 +183,12 @@ impl Shard {
         if let Some(left) = self.context.store.pause_after_rollback() {
             // A restored file store can also crash, and must then wait for the later of both ends.
             let end = self.context.clock.now().after(left);
-            rules.pause_after_rollback(after_crash.map_or(end, |pause| pause.end.max(end)));
+            let end = after_crash.map_or(end, |pause| pause.end.max(end));
+            if self.context.store.is_restore_pause() {
+                rules.pause_after_restore(end);
+            } else {
+                rules.pause_after_rollback(end);
+            }
         }
     }
 

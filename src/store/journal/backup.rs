@@ -104,6 +104,7 @@ impl<'a> Backup<'a> {
         let state = WriterState {
             access_digest: None,
             pause_end: (!self.pause.is_zero()).then_some(header.active_time + self.pause),
+            is_restore_pause: true,
         };
         let mut entry = Vec::new();
         header.encode_current("", Features::Basic, state, &changes, &mut entry);

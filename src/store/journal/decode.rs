@@ -8,7 +8,7 @@ use std::time::Duration;
 use ticketlock_core::record::Change;
 
 use super::driver::DriverError;
-use super::entry::{EntryHeader, verify_checksum};
+use super::entry::{EntryHeader, WriterState, verify_checksum};
 use super::job_list::JobList;
 use super::record_format::{TicketNotes, Unreadable, decode_change};
 use crate::store::shard_records::RecordChange;
@@ -19,7 +19,7 @@ pub(super) enum EntryPart {
         number: u64,
         unix_seconds: u64,
         active_time: Duration,
-        pause_end: Option<Duration>,
+        state: WriterState,
         has_changes: bool,
     },
     Change {
@@ -52,13 +52,13 @@ pub(super) fn decode_page(first: u64, page: &[Vec<u8>], mut emit: impl FnMut(Ent
 
 /// Passes the parts of `entry` to `emit`, up to the first error. Returns the entry's number.
 pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Result<u64, Unreadable> {
-    let (header, pause_end, mut changes) = EntryHeader::decode_with_pause_end(verify_checksum(entry)?)?;
+    let (header, state, mut changes) = EntryHeader::decode_with_state(verify_checksum(entry)?)?;
     let number = header.id.number;
     emit(EntryPart::Start {
         number,
         unix_seconds: header.unix_seconds,
         active_time: header.active_time,
-        pause_end,
+        state,
         has_changes: !changes.is_empty(),
     });
 

@@ -92,6 +92,8 @@ pub(super) struct WriterState {
     /// The active time at which the grant pause after a rollback or restore ends, or [`DOUBT_ENDED`]. The latest entry
     /// that sets this field wins.
     pub(super) pause_end: Option<Duration>,
+    /// True if a restore is the only reason for `pause_end`. Unlike a rollback, it puts no ticket in doubt.
+    pub(super) is_restore_pause: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -134,6 +136,8 @@ struct WireHeader {
     /// [`WriterState::pause_end`] in milliseconds.
     #[prost(uint64, optional, tag = "17")]
     pause_end: Option<u64>,
+    #[prost(bool, tag = "18")]
+    is_restore_pause: bool,
 }
 
 impl WireHeader {
@@ -243,6 +247,7 @@ impl EntryHeader {
         let mut header = self.to_wire(format, partition);
         header.access_digest = state.access_digest;
         header.pause_end = state.pause_end.map(|end| period_to_wire(ActivePeriod(end)));
+        header.is_restore_pause = state.is_restore_pause;
         header.write(changes, entry);
     }
 
@@ -259,6 +264,7 @@ impl EntryHeader {
             origin: None,
             access_digest: None,
             pause_end: None,
+            is_restore_pause: false,
             format,
             partition: partition.to_owned(),
             number: self.id.number,
@@ -306,12 +312,16 @@ impl EntryHeader {
         Ok((decoded, partition, entry))
     }
 
-    /// Like [`decode`](Self::decode), but also returns [`WriterState::pause_end`].
-    pub(super) fn decode_with_pause_end(mut entry: &[u8]) -> Result<(Self, Option<Duration>, &[u8]), Unreadable> {
+    /// Like [`decode`](Self::decode), but also returns the optional fields.
+    pub(super) fn decode_with_state(mut entry: &[u8]) -> Result<(Self, WriterState, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
-        let pause_end = header.pause_end.map(Duration::from_millis);
+        let state = WriterState {
+            access_digest: header.access_digest,
+            pause_end: header.pause_end.map(Duration::from_millis),
+            is_restore_pause: header.is_restore_pause,
+        };
         let (decoded, _) = Self::from_wire(header)?;
-        Ok((decoded, pause_end, entry))
+        Ok((decoded, state, entry))
     }
 
     /// Validates a header, and returns it with the name of its partition.

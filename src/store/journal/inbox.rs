@@ -109,6 +109,8 @@ pub(super) struct Inbox {
     /// When the grant pause after a rollback ends, on the writer's clock. Remains set after the pause, until no ticket
     /// is in doubt.
     pub(super) pause_end: Mutex<Option<Time>>,
+    /// True if a restore is the only reason for `pause_end`.
+    pub(super) is_restore_pause: AtomicBool,
 }
 
 struct Outage {
@@ -152,6 +154,7 @@ impl Inbox {
             repeated_writes: AtomicU64::new(0),
             rollbacks: AtomicU64::new(0),
             pause_end: Mutex::default(),
+            is_restore_pause: AtomicBool::new(false),
         }
     }
 

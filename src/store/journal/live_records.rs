@@ -71,6 +71,8 @@ pub(super) struct LiveRecords {
     history_start: Option<u64>,
     /// The latest `pause_end` in the headers of the loaded entries.
     pause_end: Option<Duration>,
+    /// True if a restore is the only reason for `pause_end`.
+    pub(super) is_restore_pause: bool,
     /// The shard and ticket of each grant since the last committed entry. No client knows about these grants yet.
     uncommitted_grants: Vec<(u32, TicketId)>,
     pub(super) jobs: JobList,
@@ -95,6 +97,7 @@ impl LiveRecords {
             last_entries: BTreeMap::new(),
             history_start: None,
             pause_end: None,
+            is_restore_pause: false,
             uncommitted_grants: Vec::new(),
             jobs: JobList::default(),
         }
@@ -107,14 +110,17 @@ impl LiveRecords {
                 number,
                 unix_seconds,
                 active_time,
-                pause_end,
+                state,
                 has_changes,
             } => {
                 // Entry 0 only contains changes if the journal was created from another store, such as a backup.
                 if self.entries.is_empty() && (number > 0 || has_changes) {
                     self.history_start = Some(unix_seconds);
                 }
-                self.pause_end = pause_end.or(self.pause_end);
+                if state.pause_end.is_some() {
+                    self.pause_end = state.pause_end;
+                    self.is_restore_pause = state.is_restore_pause;
+                }
                 self.start_entry(number, unix_seconds, active_time);
             }
             EntryPart::Change {
@@ -487,8 +493,8 @@ impl LiveRecords {
         })
     }
 
-    /// Returns how much of the grant pause remains as of entry `at`, or `None` unless the loaded records are in doubt
-    /// after a rollback.
+    /// Returns how much of the grant pause remains as of entry `at`, or `None` if there was no pause or it is over
+    /// with no ticket in doubt.
     pub(super) fn pause_left(&self, at: &EntryHeader) -> Option<Duration> {
         let end = self.pause_end.filter(|end| *end != DOUBT_ENDED)?;
         Some(end.saturating_sub(at.active_time))

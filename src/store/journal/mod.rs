@@ -534,6 +534,10 @@ impl Store for JournalStore {
         is_active.then(|| end.since(self.clock.now()))
     }
 
+    fn is_restore_pause(&self) -> bool {
+        self.inbox.is_restore_pause.load(Ordering::SeqCst)
+    }
+
     fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         let (reply, ended) = oneshot::channel();
         let rollbacks = self.rollbacks();

@@ -15,7 +15,7 @@ use ticketlock_core::record::Extra;
 use super::backup::Backup;
 use super::counters::{after_takeover, number_at};
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
+use super::entry::{EntryHeader, EntryId, verify_checksum};
 use super::live_records::LiveRecords;
 use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, OtherJournals, Partition, VersionId};
 use super::replay::load_records;
@@ -225,11 +225,7 @@ impl<J: Journals> Database<J> {
 
     /// Creates the journal that the URL names, tagged so that only servers of that partition can use it.
     pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
-        let (header, pause_end, changes) = EntryHeader::decode_with_pause_end(verify_checksum(first_entry)?)?;
-        let state = WriterState {
-            access_digest: None,
-            pause_end,
-        };
+        let (header, state, changes) = EntryHeader::decode_with_state(verify_checksum(first_entry)?)?;
         let mut entry = Vec::new();
         header.encode_current(self.0.partition(), Features::Basic, state, changes, &mut entry);
         let is_created = self.0.create(self.0.partition(), &entry).await?;

@@ -167,6 +167,12 @@ impl Rollbacks {
         // Keep a pause that is still running, because a second rollback may have removed the entries that record it.
         let unfinished = pause_end.filter(|end| *end > now && !is_passed_on);
         *pause_end = for_new_rollback.max(stored).max(unfinished);
+
+        let is_restore_pause = &self.inbox.is_restore_pause;
+        let follows_rollback = for_new_rollback.is_some()
+            || (stored.is_some() && !loaded.is_restore_pause)
+            || (unfinished.is_some() && !is_restore_pause.load(Ordering::SeqCst));
+        is_restore_pause.store(!follows_rollback, Ordering::SeqCst);
     }
 
     /// Makes the current entry record that the pause is over. Tickets stay in doubt.

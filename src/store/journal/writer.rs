@@ -476,6 +476,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let state = WriterState {
             access_digest,
             pause_end,
+            is_restore_pause: pause_end.is_some() && self.inbox.is_restore_pause.load(Ordering::SeqCst),
         };
         header.encode_current(partition, self.live.features(), state, &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());

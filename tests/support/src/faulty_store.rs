@@ -424,6 +424,10 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.pause_after_rollback()
     }
 
+    fn is_restore_pause(&self) -> bool {
+        self.inner.is_restore_pause()
+    }
+
     fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         self.inner.end_pause_after_rollback()
     }

@@ -159,6 +159,7 @@ fn random_journal(rng: &mut Rng) -> (Journal, LiveRecords) {
         let state = WriterState {
             access_digest: None,
             pause_end: (rng.u8(..10) == 0).then_some(header.active_time),
+            is_restore_pause: false,
         };
         let mut entry = Vec::new();
         header.encode_current("", live.features(), state, &changes, &mut entry);

@@ -52,6 +52,13 @@ impl Shard {
         self.pause_after_loss(Duration::MAX, until);
     }
 
+    /// Pauses grants until `until`, after a restore from a backup that may lack later grants. The restored
+    /// tickets are not in doubt: the operator chose to return to them.
+    #[doc(hidden)]
+    pub fn pause_after_restore(&mut self, until: Time) {
+        self.pause_end = Some(until);
+    }
+
     /// Ends the grant pause early, once no holder of a lost grant is still at work. Tickets remain in doubt (S3).
     /// Appends a step like [`Shard::apply_into`].
     #[doc(hidden)]
