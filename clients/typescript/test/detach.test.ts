@@ -6,12 +6,11 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createConnection, type AddressInfo } from "node:net";
 import { pipeline } from "node:stream";
-import { test, type TestContext } from "node:test";
+import { test } from "node:test";
 
 import {
   BINARY,
   certify,
-  connect,
   run,
   script,
   serve,
@@ -20,21 +19,10 @@ import {
 } from "./servers.js";
 
 const KEYS = ["a", "b", "c"];
-const LOCK = `const locks = await Promise.all(${JSON.stringify(KEYS)}.map((key) => client.lock(key, { once: "1" })));`;
+const LOCK = `const locks = await Promise.all(${JSON.stringify(KEYS)}.map((key) => client.lock(key)));`;
 const DETACH_AND_EXIT = `console.log(locks.map((lock) => lock.detach()).join()); process.exit(0);`;
-
-async function checkDone(
-  t: TestContext,
-  url: string,
-  files = {},
-): Promise<void> {
-  const client = connect(t, url, files);
-  for (const key of KEYS) {
-    await assert.rejects(client.tryLock(key, { once: "1" }), {
-      reason: "ALREADY_DONE",
-    });
-  }
-}
+/** What `ticketlock unlock` says only if the server knows of the detach. */
+const WAS_DETACHED = /unlocked and reported a success/;
 
 /** Waits for the end of a program, and unlocks with the tokens that it has printed. */
 async function unlockAfter(
@@ -47,7 +35,9 @@ async function unlockAfter(
   onPrinted?.();
   assert.deepEqual(await exited, [0, null]);
   for (const [index, token] of tokens.split(",").entries()) {
-    await run(BINARY, ["unlock", KEYS[index]!, "--token", token, ...flags]);
+    const unlock = ["unlock", KEYS[index]!, "--token", token, ...flags];
+    const { stdout, stderr } = await run(BINARY, unlock);
+    assert.match(stdout + stderr, WAS_DETACHED);
   }
 }
 
@@ -56,24 +46,23 @@ test("a detach counts if the program exits while the server is stopped", async (
   const stop = `process.kill(${server.pid}, "SIGSTOP");`;
   const program = start(t, script(url, LOCK + stop + DETACH_AND_EXIT));
   await unlockAfter(program, ["--endpoint", url], () => server.kill("SIGCONT"));
-  await checkDone(t, url);
 });
 
 test("a detach counts in a listener of the exit", async (t) => {
   const { url } = await serve(t);
   const body = `${LOCK} process.on("exit", () => { ${DETACH_AND_EXIT} });`;
   await unlockAfter(start(t, script(url, body)), ["--endpoint", url]);
-  await checkDone(t, url);
 });
 
 test("a detach counts for a command that blocks the program", async (t) => {
   const { url } = await serve(t);
   const unlock = `import { execFileSync } from "node:child_process";
     for (const lock of locks) {
-      execFileSync("${BINARY}", ["unlock", lock.key, "--token", String(lock.detach()), "--endpoint", "${url}"]);
+      const said = execFileSync("${BINARY}", ["unlock", lock.key, "--token", String(lock.detach()), "--endpoint", "${url}"]);
+      if (!${WAS_DETACHED}.test(said)) process.exit(1);
     }`;
-  await once(start(t, script(url, LOCK + unlock)).process, "exit");
-  await checkDone(t, url);
+  const program = start(t, script(url, LOCK + unlock));
+  assert.deepEqual(await once(program.process, "exit"), [0, null]);
 });
 
 test("a detach before the exit counts with TLS", async (t) => {
@@ -92,7 +81,6 @@ test("a detach before the exit counts with TLS", async (t) => {
       `--cert=${cert}`,
       `--cert-key=${certKey}`,
     ]);
-    await checkDone(t, url, files);
   }
 });
 
@@ -112,5 +100,4 @@ test("a detach before the exit passes an HTTP proxy", async (t) => {
     "--endpoint",
     url,
   ]);
-  await checkDone(t, url);
 });

@@ -232,6 +232,9 @@ class Scene(unittest.TestCase):
         holders = {}
         policies = {"default": {}, "lease": LEASE, "grace": GRACE}
         for way, policy, state in itertools.product(WAYS, policies, ["closed", "open"]):
+            # An open stream keeps a default lock for as long as its server runs.
+            if (policy, state) == ("default", "open") and not stops:
+                continue
             key = f"{way.__name__}/{policy}/{state}"
             holders[key] = way(self.servers[0].grpc, key, **policies[policy])
 

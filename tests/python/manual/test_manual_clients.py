@@ -54,14 +54,17 @@ class StandbyTest(ManualTest):
 class GrpcurlTest(ManualTest):
     command = blocks("docs/reference/grpc.md", "sh")[1]
 
-    def test_grpcurl_waits_and_holds_the_lock_until_it_is_stopped(self) -> None:
+    def test_grpcurl_waits_and_keeps_the_lock_for_a_lease_after_it_is_stopped(self) -> None:
         release = self.take("deploy/web")
         grpcurl = self.start(self.command)
         grpcurl.expect("queued")
         self.output_of(release)
         grpcurl.expect("granted")
         grpcurl.stop()
-        self.output_of("ticketlock wait deploy/web")
+        status, _ = self.start("ticketlock lock deploy/web --no-wait true").finish()
+        self.assertEqual(status, 75)
+        status, _ = self.start("ticketlock wait deploy/web").finish(60)
+        self.assertEqual(status, 0)
 
 
 class LocalGrpcurlTest(GrpcurlTest, LocalTest):
