@@ -54,7 +54,7 @@ class StandbyTest(ManualTest):
 class GrpcurlTest(ManualTest):
     command = blocks("docs/reference/grpc.md", "sh")[1]
 
-    def test_grpcurl_waits_and_keeps_the_lock_for_a_lease_after_it_is_stopped(self) -> None:
+    def test_the_lock_of_grpcurl_outlasts_it_by_a_lease(self) -> None:
         release = self.take("deploy/web")
         grpcurl = self.start(self.command)
         grpcurl.expect("queued")
