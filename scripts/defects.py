@@ -342,7 +342,7 @@ DEFECTS = [
     ("journey-late-revoke", "a revoked lock ends at its deadline", RULES + "rules/extras.rs",
      "now.after(revoke.within)", "now.after(revoke.within * 60)", JOURNEYS),
     ("journey-no-pause", "nothing is granted in the pause after a power loss", RULES + "rules/unsynced.rs",
-     "self.pause_end = Some(until);", "self.pause_end = Some(until.min(self.now));", JOURNEYS),
+     "Some(until);\n\n        let in_doubt", "Some(until.min(self.now));\n\n        let in_doubt", JOURNEYS),
     ("journey-all-detached", "only a detached lock succeeds by its token alone", RULES + "rules/token_unlocks.rs",
      "HolderState::AtWork => true,", "HolderState::AtWork => false,", JOURNEYS),
     ("journey-unlock-unheard", "an unlock by somebody else is a loss", RULES + "rules/token_unlocks.rs",
