@@ -84,6 +84,7 @@ def listed(server: Server) -> list[dict]:
         "address",
         "recovered",
         "lockDelayLeft",
+        "lastHeard",
     }
     return json.loads(
         json.dumps(locks),
