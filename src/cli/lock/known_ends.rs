@@ -100,11 +100,15 @@ impl<'a> KnownEnds<'a> {
         // The client counts a lease from its request and subtracts the drift, so it ends a little before the limit.
         let is_reached = |end: &&End| end.time <= time + ttl / 10;
         let cut_by = match reason {
-            LostReason::MaxHold => self.max_hold.as_ref(),
-            _ => self.revokes.iter().find(is_reached),
+            LostReason::MaxHold => self.max_hold.clone(),
+            // This may also be a full lease that can still be renewed, so its margin must not exceed the usual one.
+            _ => self.revokes.iter().find(is_reached).map(|end| End {
+                limit: end.limit.min(ttl),
+                ..end.clone()
+            }),
         };
         match cut_by {
-            Some(end) => End { time, ..end.clone() },
+            Some(end) => End { time, ..end },
             None => End {
                 time,
                 limit: ttl,
