@@ -328,7 +328,7 @@ fn check_unusable_files(kind: DatabaseKind) {
         ("password", Fault::Contents("\n"), "password: the password is empty"),
         ("password", Fault::NamedPipe, "password: no longer a regular file"),
         ("ca", Fault::Missing, "ca: No such file"),
-        ("ca", Fault::Contents("text"), "ca: contains no usable certificate"),
+        ("ca", Fault::Contents("text"), "ca: cannot read the certificate"),
         (
             "ca",
             Fault::Contents(DAMAGED_CERTIFICATE),

@@ -76,7 +76,7 @@ fn names_other_server(file: &Path) -> bool {
     if !file.is_file() {
         return false;
     }
-    let text = ticketlock_input::read_text(file).unwrap_or_default();
+    let text = ticketlock_input::decode_lossy(&ticketlock_input::read(file).unwrap_or_default());
     text.lines().filter_map(assigned_endpoint).any(|url| {
         let address = url.trim_start_matches("http://").trim_end_matches('/');
         !["", "127.0.0.1:8476", "localhost:8476"].contains(&address)

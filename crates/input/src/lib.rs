@@ -6,16 +6,11 @@
 //! Invariant: errors never include file contents. Other libraries quote their input in error messages, so those
 //! messages are replaced, or redacted with [`without_values`].
 
-#![warn(missing_docs)]
-
 #[cfg(feature = "credentials")]
-#[doc(hidden)]
 pub mod credentials;
 #[cfg(feature = "log-thread")]
-#[doc(hidden)]
 pub mod log_thread;
 #[cfg(feature = "lookup")]
-#[doc(hidden)]
 pub mod lookup;
 mod pasted;
 #[cfg(feature = "pem")]
@@ -23,16 +18,13 @@ pub mod pem;
 mod secrets;
 mod text;
 #[cfg(feature = "trust")]
-#[doc(hidden)]
 pub mod trust;
 #[cfg(feature = "trust")]
-#[doc(hidden)]
 pub mod validity;
 
-#[doc(hidden)]
 pub use pasted::{PasteMistake, find_invisible, find_paste_mistake};
 pub use secrets::{is_name, shown_path, without_secrets, without_values};
-pub use text::{BYTES_MAX, decode, line_at, read, read_password, read_text};
+pub use text::{BYTES_MAX, NOT_UTF8, decode, decode_lossy, line_at, read, read_password, read_text};
 
 /// The explanation for a duration for which [`has_months`] is true.
 pub const MONTHS: &str = "M means months; use m for minutes";

@@ -7,7 +7,6 @@ use crate::line_at;
 
 /// A likely cause of a parser's error.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PasteMistake {
     /// Counted from 1.
     pub line: usize,

@@ -1,4 +1,4 @@
-//! Reads certificates and private keys, whatever has happened to their line ends. Each error names the file and the cause.
+//! Reads certificates and private keys with rustls. Each error names the file and the cause.
 
 use std::io;
 use std::path::Path;
@@ -11,19 +11,19 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
-use crate::{decode, read, shown_path};
+use crate::{NOT_UTF8, decode_lossy, read, shown_path};
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const KEY: &str = "PRIVATE KEY";
 
 /// Reads all certificates of a file: at least one.
 pub fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    Ok(sections(path, CERTIFICATE)?.parsed)
+    parse_file(path, CERTIFICATE, parse_certificates)
 }
 
-/// Reads the same certificates as well-formed PEM, for libraries that parse it themselves.
+/// Like [`certificates`], but returns the checked text, for libraries that parse it themselves.
 pub fn certificates_as_text(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(sections::<CertificateDer<'_>>(path, CERTIFICATE)?.repaired.into_bytes())
+    parse_file(path, CERTIFICATE, |text| parse_certificates(text).map(|_| text.into()))
 }
 
 /// Reads a chain of certificates and the key of the first one.
@@ -33,7 +33,9 @@ pub fn identity(
     provider: &CryptoProvider,
 ) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let chain = certificates(chain_file)?;
-    let key: PrivateKeyDer<'_> = sections(key_file, KEY)?.parsed.remove(0);
+    let key = parse_file(key_file, KEY, |text| {
+        PrivateKeyDer::from_pem_slice(text.as_bytes()).ok()
+    })?;
     let check = |chain: &[CertificateDer<'static>]| CertifiedKey::from_der(chain.to_vec(), key.clone_key(), provider);
     let problem = match check(&chain) {
         Ok(_) => return Ok((chain, key)),
@@ -81,82 +83,47 @@ fn invalid(path: &Path, problem: &str) -> io::Error {
     io::Error::other(format!("{}: {problem}", shown_path(path)))
 }
 
-/// The sections of one kind in a file.
-struct Sections<T> {
-    /// Contains at least one section.
-    parsed: Vec<T>,
-    /// The same sections as well-formed text.
-    repaired: String,
-}
-
-/// Reads the sections of one kind, such as `CERTIFICATE`. It is an error if there is none.
-fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<Sections<T>> {
+/// Parses the sections of one kind, such as `CERTIFICATE`, or explains why `parse` has rejected the file.
+fn parse_file<T>(path: &Path, kind: &str, parse: impl Fn(&str) -> Option<T>) -> io::Result<T> {
     let bytes = read(path).map_err(|error| invalid(path, &error.to_string()))?;
-    // Comments between the sections can have any encoding.
-    let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-    let lines: Vec<&str> = text.split(['\r', '\n']).filter(|line| !is_comment(line)).collect();
-    let text = lines.join("\n").replace("\\n", "\n").replace("\\r", "\n");
-    let mut found = Vec::new();
-    let mut repaired = String::new();
-    for section in text.split("-----BEGIN ").skip(1) {
-        let (label, rest) = section.split_once("-----").unwrap_or((kind, ""));
-        let is_of_kind = ["", "RSA ", "EC "]
-            .iter()
-            .any(|start| label.strip_prefix(start) == Some(kind));
-        if !is_of_kind {
-            continue;
-        }
-        if rest.contains("4,ENCRYPTED") {
-            break;
-        }
-        let damaged = |problem| {
-            let number = found.len() + 1;
-            let problem = format!("{} {number} {problem}; copy the file again", kind.to_lowercase());
-            invalid(path, &problem)
-        };
-        let (body, _) = rest
-            .split_once("-----END ")
-            .ok_or_else(|| damaged("is truncated before its END line"))?;
-        let body: String = body.split_whitespace().collect();
-        let section = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
-        found.push(T::from_pem_slice(section.as_bytes()).map_err(|_| damaged("is not valid Base64"))?);
-        repaired += &section;
-    }
-    if found.is_empty() {
-        let problem = format!(
-            "contains no usable {}: {}",
-            kind.to_lowercase(),
-            explain(&bytes, &text, kind)
-        );
-        return Err(invalid(path, &problem));
-    }
-    Ok(Sections {
-        parsed: found,
-        repaired,
+    // Concatenated files can have a byte order mark each, and rustls would skip the certificate that follows it.
+    let text = decode_lossy(&bytes).replace('\u{feff}', "");
+    parse(&text).ok_or_else(|| {
+        let cause = explain(&bytes, &text, kind);
+        invalid(path, &format!("cannot read the {}: {cause}", kind.to_lowercase()))
     })
 }
 
-/// Returns true if a line contains a `BEGIN` marker, and has other text before its first marker of any kind. People
-/// comment out a certificate this way, so it must not be trusted.
-fn is_comment(line: &str) -> bool {
-    let start = line
-        .split("-----")
-        .next()
-        .unwrap_or_default()
-        .replace("\\n", "")
-        .replace("\\r", "");
-    let is_wrapping = |letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter);
-    line.contains("-----BEGIN ") && !start.chars().all(is_wrapping)
+/// Returns `None` unless rustls finds every certificate that is not commented out. It skips some malformed ones without
+/// an error, which would silently drop a CA from a bundle.
+fn parse_certificates(text: &str) -> Option<Vec<CertificateDer<'static>>> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let certificates = certificates.ok()?;
+    let begun = marker_lines(text).flat_map(|line| line.matches("BEGIN CERTIFICATE-"));
+    let is_complete = certificates.len() == begun.count() && !text.contains('\0');
+    (is_complete && !certificates.is_empty()).then_some(certificates)
 }
 
-/// Guesses why a file has no usable section of this kind, and tells the user what to do.
+/// Returns the lines with `BEGIN` or `END` markers, except for comments, in which other text comes first.
+fn marker_lines(text: &str) -> impl Iterator<Item = &str> {
+    let is_wrapping = |letter: char| letter.is_whitespace() || letter == '"' || letter == '\'';
+    text.split(['\r', '\n'])
+        .filter(move |line| line.trim_start_matches(is_wrapping).starts_with("-----"))
+}
+
+/// Guesses why a file was rejected, and tells the user what to do. rustls's own errors can quote a private key.
 fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
     let is_der = bytes.starts_with(b"0") && str::from_utf8(bytes).is_err();
     match kind {
         KEY if is_der => "the file is binary DER or PKCS #12; convert it to PEM with `openssl pkey -in FILE -out NEW`",
         _ if is_der => "the file is binary DER or PKCS #12; convert it to PEM with `openssl x509 -in FILE -out NEW`",
+        _ if text.contains('\0') => NOT_UTF8,
         KEY if text.contains("ENCRYPTED") => "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`",
         KEY if text.contains("BEGIN OPENSSH") => "this is an SSH key, not a TLS private key",
+        _ if text.contains("BEGIN TRUSTED") && !text.contains("BEGIN CERTIFICATE") => {
+            "this is OpenSSL's TRUSTED CERTIFICATE format; convert it with `openssl x509 -in FILE -out NEW`"
+        }
+        _ if marker_lines(text).any(|line| line.contains(&format!("{kind}-"))) => explain_layout(text),
         _ if text.contains("CERTIFICATE REQUEST") => "this is a certificate signing request; have a CA sign it",
         KEY if text.contains(CERTIFICATE) => "it contains a certificate; the key and certificate files may be swapped",
         CERTIFICATE if text.contains(KEY) => "it contains a private key; the key and certificate files may be swapped",
@@ -164,5 +131,19 @@ fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
         _ if text.trim().is_empty() => "the file is empty",
         _ if text.starts_with("LS0tLS1") => "the whole file is Base64-encoded; decode it with `base64 -d`",
         _ => "expected PEM format, with -----BEGIN at the start of a line",
+    }
+}
+
+/// Like [`explain`], for a file that has a section of the right kind.
+fn explain_layout(text: &str) -> &'static str {
+    let is_alone = |line: &str| line.starts_with('-') && line.matches("-----").count() <= 2;
+    let count = |marker| marker_lines(text).filter(|line| line.starts_with(marker)).count();
+    if !marker_lines(text).all(is_alone) {
+        "each -----BEGIN and -----END marker needs a line of its own; restore the line breaks, and remove any \
+         indentation or quotes"
+    } else if count("-----BEGIN") > count("-----END") {
+        "the file is truncated before an END line; copy it again"
+    } else {
+        "a section is not valid Base64; copy the file again"
     }
 }

@@ -3,8 +3,13 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use encoding_rs::UTF_8;
+
 /// Bound: the size of a file with settings, tokens or certificates.
 pub const BYTES_MAX: usize = 16 << 20;
+
+/// The explanation for a file that cannot be decoded. All five clients use these words.
+pub const NOT_UTF8: &str = "not UTF-8; save the file as UTF-8";
 
 /// Reads a file, unless it is larger than [`BYTES_MAX`]. Add [`shown_path`](crate::shown_path) to an error.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -41,26 +46,22 @@ pub fn read_password(path: &Path) -> io::Result<Vec<u8>> {
     Ok(decode(&bytes).map_or(bytes, String::into_bytes))
 }
 
-/// Decodes UTF-8, or UTF-16 as Windows PowerShell writes it, and removes the byte order mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark as Windows PowerShell writes it, and removes the mark.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-        match text {
-            Ok(text) if rest.is_empty() => Ok(text),
-            _ => Err("not valid UTF-16".to_owned()),
-        }
-    };
-    // UTF-16 begins with a byte order mark, or with an ASCII character, one of whose two bytes is zero.
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-        _ => str::from_utf8(bytes)
-            .map(str::to_owned)
-            .map_err(|error| format!("line {} is not valid UTF-8", line_at(bytes, error.valid_up_to()))),
-    };
-    let text = text.map_err(|problem| io::Error::other(format!("{problem}; use UTF-8 encoding")))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    // NUL is valid UTF-8, but no text file contains it.
+    if is_malformed || text.contains('\0') {
+        return Err(io::Error::other(NOT_UTF8));
+    }
+    Ok(text.into_owned())
+}
+
+/// Like [`decode`], but replaces malformed bytes. For files in which only ASCII matters, and comments can have any
+/// encoding.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    let (text, _, _) = UTF_8.decode(bytes);
+    text.into_owned()
 }
 
 /// Returns the number of the line that contains the byte at `offset`, counted from 1.

@@ -287,8 +287,10 @@ impl Secret {
 
 #[cfg(feature = "database")]
 fn read_first_line(file: &std::path::Path) -> Result<PasswordBytes, String> {
-    let bytes = ticketlock_input::read_password(file).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{}: the file is not valid UTF-8", file.display()))?;
+    use ticketlock_input::{NOT_UTF8, read_password};
+
+    let bytes = read_password(file).map_err(|error| error.to_string())?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: {NOT_UTF8}", file.display()))?;
     Ok(text.lines().next().map(Vec::from))
 }
 

@@ -14,7 +14,7 @@ use ticketlock::access::edit::AccessText;
 use ticketlock::config::toml_text;
 use ticketlock_client::Error;
 use ticketlock_client::platform::{OsRandom, Random as _};
-use ticketlock_input::shown_path;
+use ticketlock_input::{NOT_UTF8, shown_path};
 
 use super::files::PRIVATE;
 
@@ -30,7 +30,7 @@ pub fn read(path: &Path) -> anyhow::Result<AccessText> {
     let bytes = toml_text::read_bytes(path).map_err(|error| explain(path, &error))?;
     let text = String::from_utf8(bytes)
         .ok()
-        .with_context(|| format!("{name}: the access file is not valid UTF-8; save it as UTF-8"))?;
+        .with_context(|| format!("{name}: {NOT_UTF8}"))?;
     Ok(AccessText::parse(text).map_err(|problem| Error::Argument(format!("{name}: {problem}")))?)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ticketlock_etcd::{Config, Tls, load_client_certificate};
 use ticketlock_input::credentials::{Credentials, Password, PasswordBytes, load_authorities};
-use ticketlock_input::read_password;
+use ticketlock_input::{NOT_UTF8, read_password};
 
 use crate::store::SharedCredentials;
 use crate::store::journal::Partition;
@@ -117,7 +117,7 @@ impl ClusterUrl {
 
 fn read_password_file(path: &Path) -> Result<PasswordBytes, String> {
     let bytes = read_password(path).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not valid UTF-8", path.display()))?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: {NOT_UTF8}", path.display()))?;
     Ok(Some(text.trim_end().into()))
 }
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import textwrap
 import urllib.error
 import urllib.request
 import uuid
@@ -12,12 +13,19 @@ from support.clocks import with_wall_clock
 from settings.user_files import SAVED, UserFilesTest
 
 CHECK, PRINT = ("serve", "--check-config"), ("serve", "--print-config")
-PEM_FORMS = SAVED | {
-    "one line": lambda text: text.replace("\n", "").encode(),
-    "one line with spaces": lambda text: text.replace("\n", " ").encode(),
-    "a JSON string": lambda text: json.dumps(text).encode(),
+PEM_FORMS = {name: save for name, save in SAVED.items() if name != "spaces"} | {
+    "CR": lambda text: text.replace("\n", "\r").encode(),
+    "trailing spaces": lambda text: text.replace("\n", " \n").encode(),
     "a comment in Latin-1": lambda text: f"# Zürich\n{text}".encode("latin-1"),
 }
+OWN_LINE, NOT_UTF8 = "needs a line of its own", "not UTF-8; save the file as UTF-8"
+MALFORMED_PEM = [
+    (OWN_LINE, lambda text: text.replace("\n", "").encode()),
+    (OWN_LINE, lambda text: text.replace("\n", " ").encode()),
+    (OWN_LINE, lambda text: json.dumps(text).encode()),
+    (OWN_LINE, lambda text: textwrap.indent(text, "  ").encode()),
+    (NOT_UTF8, lambda text: text.encode("utf-16-le")),
+]
 
 
 class InputFormsTest(UserFilesTest):
@@ -32,13 +40,13 @@ class InputFormsTest(UserFilesTest):
         with response:
             return response.read().decode()
 
-    def test_certificates_and_keys_in_any_layout(self) -> None:
+    def test_certificates_and_keys_as_editors_save_them(self) -> None:
         other, _ = self.new_certificate("other")
         self.serve(
             "--tls-cert=server.pem",
             "--tls-key=server.key",
             "--tls-client-ca",
-            self.file(other.strip() + self.certificate, "ca"),
+            self.file(other + self.certificate, "ca"),
         )
         for name, save in PEM_FORMS.items():
             files = {
@@ -50,13 +58,47 @@ class InputFormsTest(UserFilesTest):
                 save(other) + save(self.certificate),
                 save(self.certificate) + save(other),
             ):
-                self.check(0, "SERVING", "health", CA=self.file(both), **files)
+                result = (
+                    (64, OWN_LINE) if name == "no last line end" else (0, "SERVING")
+                )
+                self.check(*result, "health", CA=self.file(both), **files)
         for disabled in (
             f"old {self.certificate}",
             f"# {json.dumps(other + self.certificate)}\n",
             "From -----BEGIN CERTIFICATE----- on\n",
         ):
             self.check(69, "UnknownIssuer", "health", CA=self.file(disabled + other))
+
+    def test_a_malformed_section_is_rejected_instead_of_skipped(self) -> None:
+        other, _ = self.new_certificate("other")
+        for cause, save in MALFORMED_PEM:
+            malformed = save(self.certificate)
+            for chain in (
+                malformed,
+                other.encode() + malformed,
+                malformed + other.encode(),
+            ):
+                self.check(
+                    78, cause, *CHECK, TLS_CERT=self.file(chain), TLS_KEY="other.key"
+                )
+                self.check(64, cause, "health", CA=self.file(chain))
+            key = self.file(save(self.key))
+            self.check(78, cause, *CHECK, TLS_CERT="server.pem", TLS_KEY=key)
+
+    def test_a_syntax_error_is_reported_once(self) -> None:
+        config = self.file('shards = 8\rttl-max = "2h"\rlog = "info"\r')
+        output = self.check(78, "line 1: carriage return", *CHECK, CONFIG=config)
+        self.assertEqual(len(output.splitlines()), 1)
+        self.assertNotIn("quote", output)
+        self.check(78, "strings in quotes", *CHECK, CONFIG=self.file("log = info"))
+
+    def test_columns_are_aligned_after_wide_characters(self) -> None:
+        self.serve()
+        for key in ("部署部署", "deploy"):
+            self.check(0, "", "lock", key, "-n", "--detach")
+        wide, narrow = sorted(self.check(0, "", "ls").splitlines()[1:], reverse=True)
+        self.assertRegex(wide, r"^部署部署 {2}\S")
+        self.assertRegex(narrow, r"^deploy {4}\S")
 
     def test_unusable_certificates_and_keys_are_explained(self) -> None:
         other, other_key = self.new_certificate("other")
@@ -76,7 +118,7 @@ class InputFormsTest(UserFilesTest):
             (self.certificate, base64.b64encode(self.key.encode()), "base64 -d"),
             (self.certificate, "", "is empty"),
             (self.certificate, other_key, "does not match the private key"),
-            (self.certificate + other[:200], self.key, "certificate 2 is truncated"),
+            (self.certificate + other[:200], self.key, "is truncated"),
             (other + self.certificate, self.key, "wrong order"),
             (self.key, self.certificate, "swapped"),
         ]:
@@ -181,12 +223,9 @@ class InputFormsTest(UserFilesTest):
             *CHECK,
             CONFIG=self.file('\nttl-max = "5M"'),
         )
-        self.check(
-            78,
-            "line 2 is not valid UTF-8",
-            *CHECK,
-            CONFIG=self.file("\n# ä".encode("latin-1")),
-        )
+        for encoding in ("latin-1", "utf-16-le", "utf-16-be"):
+            path = self.file("\n# ä".encode(encoding))
+            self.check(78, f"{path}: {NOT_UTF8}", *CHECK, CONFIG=path)
         self.serve()
         self.check(0, '--wait: "5M": M means months', "wait", "k", "--wait=5M")
         self.check(64, "M means months", "wait", "k", "--wait=1H30M")

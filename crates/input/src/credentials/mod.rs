@@ -28,7 +28,6 @@ static LOG: LazyLock<LogThread> =
 pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// The password and the TLS files for one database.
-#[non_exhaustive]
 pub struct Credentials {
     pub password: Password,
     /// The trusted CAs as PEM. `None` if no CA file is in use.

@@ -30,7 +30,6 @@ static NAMES: Mutex<Vec<Arc<HostName>>> = Mutex::new(Vec::new());
 
 /// The reason that a name has no usable address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LookupError {
     Unfinished { name: String },
     Failed { name: String, cause: String },

@@ -214,7 +214,7 @@ pub async fn a_certificate_without_names_can_be_used(kind: DatabaseKind) {
     fs::write(certificate, Certified::self_signed(&[]).certificate).expect("written");
     check_refused(&config, "invalid peer certificate").await;
     fs::write(certificate, "-----BEGIN PRIVATE KEY----- secret").expect("written");
-    check_refused(&config, "contains no usable certificate").await;
+    check_refused(&config, "cannot read the certificate").await;
 }
 
 /// A user who only has the prefix can lock, although the first member is silent.
