@@ -14,6 +14,7 @@ use clap::ValueEnum;
 use serde_json::Value;
 pub use ticketlock::text::{printable, printable_json, shown_key};
 use ticketlock_client::{Availability, Freeze, FreezeScope, Mode, PartitionScope, Promotion};
+use unicode_width::UnicodeWidthStr as _;
 
 /// The width assumed for a terminal that does not report its size.
 pub const COLUMNS_DEFAULT: usize = 100;
@@ -118,7 +119,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        cells.map(|cell| cell.width()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
 
@@ -127,12 +128,17 @@ pub fn table(rows: &[Vec<String>]) -> String {
         let cells: Vec<String> = row
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"))
+            .map(|(cell, width)| padded(cell, *width))
             .collect();
         text.push_str(cells.join("  ").trim_end());
         text.push('\n');
     }
     text
+}
+
+/// Appends spaces until the text fills `width` terminal columns. `format!` would count a wide character as one.
+fn padded(text: &str, width: usize) -> String {
+    text.to_owned() + &" ".repeat(width.saturating_sub(text.width()))
 }
 
 /// Returns the first row of a [`table`].
@@ -160,11 +166,11 @@ impl DetailedRow {
 pub fn table_with_details(rows: Vec<DetailedRow>) -> String {
     let (cells, details): (Vec<_>, Vec<_>) = rows.into_iter().map(|row| (row.cells, row.details)).unzip();
     let columns = table(&cells);
-    let longest_line = columns.lines().map(|line| line.chars().count()).max();
+    let longest_line = columns.lines().map(str::width).max();
     let width = longest_line.unwrap_or(0) + 1;
     let mut text = String::new();
     for (line, words) in columns.lines().zip(details) {
-        text += &with_details(format!("{line:<width$}"), &words);
+        text += &with_details(padded(line, width), &words);
         text.push('\n');
     }
     text
@@ -187,12 +193,12 @@ pub fn terminal_width() -> Option<usize> {
 
 /// Appends words to a line, and continues on indented lines where it would become wider than `width_max`.
 pub fn wrapped(mut text: String, words: &[impl AsRef<str>], indent: usize, width_max: usize) -> String {
-    let mut width = text.chars().count();
+    let mut width = text.width();
     for word in words.iter().map(AsRef::as_ref) {
-        width += 1 + word.chars().count();
+        width += 1 + word.width();
         if width > width_max {
             text = format!("{}\n{:indent$}{word}", text.trim_end(), "");
-            width = indent + word.chars().count();
+            width = indent + word.width();
         } else {
             text = text + " " + word;
         }

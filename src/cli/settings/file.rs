@@ -32,23 +32,21 @@ pub fn apply(
     });
 
     let place = |start: usize| format!("{name}, line {}", line_at(&text, start));
-    let (table, errors) = DeTable::parse_recoverable(&text);
-    if let Some(error) = errors.first()
-        && let Some(mistake) = find_paste_mistake(&text, error.span().unwrap_or_default())
-    {
-        // A single paste mistake causes several syntax errors, so report only the mistake.
-        problems.push(format!("{name}, line {}: {}", mistake.line, mistake.problem));
-        return sources;
-    }
-    for error in errors.iter().take(PROBLEMS_MAX) {
-        let source = place(error.span().unwrap_or_default().start);
-        let problem = without_values(error.message());
-        problems.push(format!("{source}: {problem}. Enclose strings in straight quotes"));
-    }
-    if !errors.is_empty() {
-        // Report nothing about the content, because a file that is not TOML may be a private key or a password.
-        return sources;
-    }
+    let table = match DeTable::parse(&text) {
+        Ok(table) => table,
+        Err(error) => {
+            let span = error.span().unwrap_or_default();
+            problems.push(match find_paste_mistake(&text, span.clone()) {
+                Some(mistake) => format!("{name}, line {}: {}", mistake.line, mistake.problem),
+                None => {
+                    let problem = without_values(error.message());
+                    format!("{}: {problem}{}", place(span.start), quoting_hint(&text, span.end))
+                }
+            });
+            // Report nothing about the content, because a file that is not TOML may be a private key or a password.
+            return sources;
+        }
+    };
 
     let mut entries: Vec<_> = table.into_inner().into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
@@ -83,6 +81,14 @@ pub fn apply(
         }
     }
     sources
+}
+
+/// Returns advice if a syntax error ends at `offset` in an unquoted value. The parser takes `log = info` for a number.
+fn quoting_hint(text: &str, offset: usize) -> &'static str {
+    match text.get(..offset).and_then(|before| before.rsplit_once('=')) {
+        Some((_, value)) if !value.contains(['"', '\'', '\r', '\n']) => "; enclose strings in quotes",
+        _ => "",
+    }
 }
 
 /// Returns true for a regular file with nothing but whitespace, as a failed template or a full disk leaves it.
