@@ -85,7 +85,7 @@ class ClientTest(TestCase):
         def check(kind: type, reason: str, field: str | None) -> None:
             with grpc.insecure_channel(server.grpc, [("grpc.enable_http_proxy", 0)]) as channel, self.assertRaises(grpc.RpcError) as raised:
                 channel.unary_unary("/ticketlock.v1.LockService/GetLock")(b"", timeout=BOUND_SECONDS)
-            error = ticketlock.errors.from_grpc(raised.exception)
+            error = ticketlock.aio.from_grpc(raised.exception)
             self.assertEqual((type(error), error.reason, error.metadata.get("field")), (kind, reason, field))
 
         check(ticketlock.Error, "INVALID_KEY", "key")

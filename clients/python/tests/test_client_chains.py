@@ -119,7 +119,6 @@ class AnswersTest(TestCase):
             "locks_max": 100,
             "waiters_max": 100,
             "calls_max": 100,
-            "supports_if_granted": True,
         }
         self.session.on_message(Response(welcome=welcome | fields), self.now)
 
@@ -226,12 +225,11 @@ class AnswersTest(TestCase):
         self.answer(a=CANCELLED, b=CANCELLED)
         self.expect("lock a")
 
-    def test_an_earlier_server_gets_no_condition(self) -> None:
+    def test_a_chain_does_not_outlast_its_stream(self) -> None:
         self.start()
         self.break_stream()
-        self.open(supports_if_granted=False)
-        self.start("xy")
-        self.expect("lock a", "lock x")
+        self.open()
+        self.expect("lock a")
 
     def test_the_limits_of_the_session_end_a_chain(self) -> None:
         for limit in "calls_max", "locks_max", "waiters_max":

@@ -361,8 +361,7 @@ class HabitTest(AsyncTestCase):
             )
         self.assertIn("a callback raised an exception", logs.output[0])
 
-    def test_programs_of_version_0_2(self) -> None:
-        self.assertIs(ticketlock.aio.from_grpc, ticketlock.errors.from_grpc)
+    def test_a_zero_timeout_and_tokens_that_are_bytes_or_empty(self) -> None:
         for options in ({"timeout": 0}, {"token": b"secret"}):
             with ticketlock.Client(self.server.grpc, **options) as client:
                 client.lock("k").unlock()

@@ -243,12 +243,6 @@ class JobSessionTest(TestCase):
         self.driver = test_client_session.SessionTest()
         self.driver.setUp()
 
-    def test_an_older_server_is_reported(self) -> None:
-        ticket = self.driver.request(once="monday")
-        (call,) = self.driver.calls()
-        self.driver.answer(call, error={"code": 3, "reason": "INVALID_MODE"})
-        self.assertEqual(self.driver.events(ticket), ["on_answer UNIMPLEMENTED"])
-
     def test_a_withdrawn_grant_with_a_number_is_requested_again(self) -> None:
         self.driver.request(sequence=0)
         (call,) = self.driver.calls()

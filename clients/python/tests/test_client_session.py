@@ -300,10 +300,8 @@ class SessionTest(SessionCase):
         self.assertEqual((self.events(ticket), self.calls()), (["on_lost EXPIRED"], []))
         self.run_for(2)
         (call,) = self.calls()
-        self.assertEqual(
-            (call.unlock.abandoned, call.unlock.outcome.status),
-            (True, _api.OUTCOME_LOST),
-        )
+        self.assertTrue(call.unlock.abandoned)
+        self.assertFalse(call.unlock.HasField("outcome"))
 
     def test_calls_wait_in_the_client_and_unlocks_overtake_them(self) -> None:
         held, _ = self.hold()
@@ -414,7 +412,7 @@ class SessionTest(SessionCase):
 
     def test_only_a_repeated_unlock_may_find_its_lock_released(self) -> None:
         for is_repeated, expected in (
-            (False, "on_unlocked UNLOCKED"),
+            (False, "on_unlocked DISCONNECTED"),
             (True, "on_unlocked"),
         ):
             ticket, _ = self.hold()
@@ -424,25 +422,18 @@ class SessionTest(SessionCase):
                 self.session.on_stream_lost(BROKEN, self.now)
                 self.open()
                 (call,) = self.calls()
-            self.answer(call, unlock={"result": _api.ALREADY_RELEASED})
+            response = {
+                "result": _api.ALREADY_RELEASED,
+                "released_by": "RELEASED_BY_UNKNOWN",
+            }
+            self.answer(call, unlock=response)
             self.assertEqual(self.events(ticket), [expected])
-
-    def test_a_forgotten_lock_blames_no_other_program(self) -> None:
-        ticket, _ = self.hold()
-        self.session.requests.unlock(ticket, None, self.now)
-        (call,) = self.calls()
-        response = {
-            "result": _api.ALREADY_RELEASED,
-            "released_by": _api.RELEASED_BY_UNKNOWN,
-        }
-        self.answer(call, unlock=response)
-        self.assertEqual(self.events(ticket), ["on_unlocked DISCONNECTED"])
 
     def test_only_a_reason_from_the_server_puts_a_loss_after_the_work(self) -> None:
         ended = {"result": _api.ALREADY_RELEASED}
         for response, interrupts in (
             (ended | {"ended_by": "LOST_REASON_DISCONNECTED"}, False),
-            (ended | {"released_by": _api.RELEASED_BY_UNKNOWN}, True),
+            (ended | {"released_by": "RELEASED_BY_UNKNOWN"}, True),
             ({"result": "UNLOCK_RESULT_NOT_FOUND"}, True),
         ):
             with self.subTest(response):
@@ -475,13 +466,6 @@ class SessionTest(SessionCase):
         self.run_for(60)
         self.assertEqual((self.events(ticket), self.sent()), (["on_lost REVOKED"], []))
         self.assertEqual(self.session.next_deadline(self.now), math.inf)
-
-    def test_the_one_member_of_an_older_server_is_the_list_of_members(self) -> None:
-        ticket = self.request(permits=2)
-        (call,) = self.calls()
-        grant = {"fencing_token": 7, "ttl": {"seconds": 30}, "member": "a"}
-        self.answer(call, granted=grant)
-        self.assertEqual(ticket.members, ("a",))
 
     def test_a_renewal_can_start_without_a_tick_and_ends_no_lock(self) -> None:
         ticket, _ = self.hold()

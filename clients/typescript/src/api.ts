@@ -203,7 +203,6 @@ const sessionEvent = message({
       previousOutcome: [7, outcome],
       maxHoldLeft: [8, duration],
       slot: [9, integer],
-      member: [10, text],
       members: [11, repeated(text)],
     }),
   ],
@@ -246,7 +245,6 @@ const sessionResponse = message({
       locksMax: [5, integer],
       waitersMax: [6, integer],
       callsMax: [7, integer],
-      supportsIfGranted: [9, flag],
       store: [10, text],
     }),
   ],
@@ -305,11 +303,7 @@ export const GET_SERVER_INFO = {
 export const STATUS = message({
   details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))],
 });
-export const ERROR_INFO = message({
-  reason: [1, text],
-  domain: [2, text],
-  metadata: [3, entries],
-});
+export const ERROR_INFO = message({ metadata: [3, entries] });
 export const RETRY_INFO = message({ retryDelay: [1, duration] });
 
 export type Outcome = ValueOf<typeof outcome>;

@@ -4,7 +4,6 @@ import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import {
   SESSION,
-  type Method,
   type SessionEvent,
   type SessionRequest,
   type SessionResponse,
@@ -17,6 +16,7 @@ import { Stalls } from "./stalls.js";
 import {
   compareStores,
   endpointsToCheck,
+  serverTooOld,
   type Welcome,
 } from "./store-check.js";
 import type { Delivery, Observer } from "./ticket.js";
@@ -97,14 +97,6 @@ export class Connection {
       this.isFlushPlanned = true;
       process.nextTick(this.flush);
     }
-  }
-
-  /** Sends a unary RPC synchronously with the session's credentials, if a server is connected. The response is ignored. */
-  sendNow<Request, Response>(
-    method: Method<Request, Response>,
-    request: Request,
-  ): void {
-    this.stream?.transport.sendNow(method, this.stream.headers, request);
   }
 
   /** Waits until the session has no requests, locks or pending unlocks, other than those of `ignored`. */
@@ -311,7 +303,7 @@ export class Connection {
     return stream;
   }
 
-  /** Order: compares the endpoints' stores before the session sees the first `Welcome`, which makes it send its lock requests. */
+  /** Order: checks the server's version and store before the session sees the `Welcome`, which makes it send its lock requests. */
   private async onWelcome(
     stream: Stream,
     response: SessionResponse,
@@ -319,6 +311,12 @@ export class Connection {
   ): Promise<void> {
     const { servers } = this;
     const { endpoint } = stream.transport;
+    // A server that omits `store` may ignore options such as `permits`.
+    if (!welcome.store) {
+      this.fail(stream, serverTooOld(endpoint));
+      return;
+    }
+
     const others = endpointsToCheck(servers, endpoint, welcome);
     if (others.length > 0) {
       stream.awaitingSince = this.session.runMs;

@@ -261,9 +261,7 @@ export function notAcquired(
   key: string,
   { reason = "UNSPECIFIED", obstacle, freeze, winner }: Refused,
 ): NotAcquired {
-  // Servers before 0.4.0 report the superseding request only in `obstacle`.
-  const newer = reason === "REPLACED" ? obstacle?.operator?.by : undefined;
-  const owner = winner?.owner ?? newer;
+  const owner = winner?.owner;
   const details = owner ? { metadata: { winner: owner } } : {};
 
   if (reason === "ALREADY_DONE") {

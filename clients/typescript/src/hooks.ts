@@ -1,8 +1,7 @@
 // Validates the `tokenFunction`, `tls` and `headers` options. Error messages never include their values.
 
-import type * as tls from "node:tls";
+import * as tls from "node:tls";
 
-import { createContext } from "./tls-contexts.js";
 import type { Metadata } from "./metadata.js";
 import { USER_AGENT, type Credentials, type TokenSource } from "./settings.js";
 import { TokenFunction } from "./tokens.js";
@@ -79,7 +78,7 @@ export function ownTlsSource(
   }
   const settings = { ...options.tls };
   try {
-    settings.secureContext ??= createContext(settings);
+    settings.secureContext ??= tls.createSecureContext(settings);
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
     throw new TypeError(

@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { setImmediate } from "node:timers";
 import { inspect, isDeepStrictEqual } from "node:util";
 
-import { isJob, RENEW, type Outcome, type SessionEvent } from "./api.js";
+import { isJob, type Outcome, type SessionEvent } from "./api.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import {
@@ -307,45 +307,18 @@ export class Lock {
    * Lets another process take over this lock without releasing it. Returns the fencing token, which that process passes to `Client.renew`
    * to keep the lock, or to `Client.unlockToken` to release it.
    *
-   * This call renews the lease one last time and waits for the server's acknowledgment. Automatic renewal stops, even if the call throws
-   * `Unavailable`.
+   * This call renews the lease one last time and waits for the server's acknowledgment, so await it before the process exits or
+   * blocks. It throws `LockLost` if the lock is no longer held, and `Unavailable` if no server responds. Automatic renewal stops either way.
    */
   async handOver(): Promise<number> {
-    this.startDetach();
-    this.releasing = new Pending();
-    refProcess();
-    await this.releasing.promise;
-    return this.fencingToken;
-  }
-
-  /**
-   * Stops renewing the lock without releasing it, and returns the fencing token with which another process can take it over. Use it instead
-   * of `handOver` where you cannot await, such as just before `process.exit`.
-   *
-   * The call blocks for up to 5 s while it notifies the server, but does not wait for a reply. When your process exits, it waits up to 5 s
-   * for that reply. If none arrives, the server may not know about the handoff.
-   *
-   * The call notifies the server in the background, without blocking, in any of these cases:
-   *
-   * - No server is connected.
-   * - Node.js does not permit worker threads.
-   * - The client certificate is in the `tls.secureContext` option.
-   */
-  detach(): number {
-    this.startDetach();
-    // Also send the detach synchronously, because the session needs the event loop, which may never run again.
-    const { key, fencingToken } = this;
-    this.connection.sendNow(RENEW, {
-      items: [{ key, fencingToken, detach: true }],
-    });
-    return fencingToken;
-  }
-
-  private startDetach(): void {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
     this.end();
     this.leaveInBackground();
+    this.releasing = new Pending();
+    refProcess();
+    await this.releasing.promise;
+    return this.fencingToken;
   }
 
   /**

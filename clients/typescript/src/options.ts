@@ -186,7 +186,6 @@ export function toRequest(
   const queueUpdates = Boolean(onQueued || onWaitDetails);
   let mode: LockRequest["mode"];
   if (condition) {
-    // An older server rejects EXCLUSIVE_JOB, rather than silently ignoring `once` or `sequence`.
     mode = "EXCLUSIVE_JOB";
   } else if (hasPermits) {
     mode = "PERMITS";

@@ -69,8 +69,6 @@ export class Session {
   runMs = 0;
   /** True once the server has answered the current stream's `Hello`. */
   isWelcomed = false;
-  /** True if the current stream's server supports `ifGranted`. Older servers would ignore that field. */
-  supportsChains = false;
   /** Set by the dispatcher when the client starts closing. */
   isClosing = false;
   /** All tickets that have not ended. */
@@ -302,7 +300,6 @@ export class Session {
     this.lastError = error;
     this.isOpen = false;
     this.isWelcomed = false;
-    this.supportsChains = false;
     this.quietEnd = Infinity;
     this.leases.heartbeat = undefined;
     for (const ticket of this.tickets) {
@@ -517,7 +514,6 @@ export class Session {
       locksMax = 1,
       waitersMax = 1,
       callsMax = 1,
-      supportsIfGranted = false,
     }: NonNullable<SessionResponse["welcome"]>,
     now: number,
   ): void {
@@ -528,7 +524,6 @@ export class Session {
     this.storeId = store;
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
-    this.supportsChains = supportsIfGranted;
     this.lastError = undefined;
     this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
@@ -668,8 +663,7 @@ export class Session {
       ttl = 0,
       maxHoldLeft,
       slot,
-      member,
-      members,
+      members = [],
     }: NonNullable<SessionEvent["granted"]>,
     isImmediate: boolean,
     finalAsOf: number | undefined,
@@ -682,8 +676,7 @@ export class Session {
       ticket.lowestValid = lowestValid;
       ticket.previousOutcome = previousOutcome;
       ticket.slot = slot;
-      // Older servers only report a single pool member.
-      ticket.members = members ?? (member ? [member] : []);
+      ticket.members = members;
       ticket.heldUntil = 0;
       ticket.margin?.onGranted();
       if (maxHoldLeft !== undefined) {
@@ -759,15 +752,6 @@ export class Session {
     error: TicketlockError,
     now: number,
   ): void {
-    if (
-      error.reason === "INVALID_MODE" &&
-      ticket.request.message.mode === "EXCLUSIVE_JOB"
-    ) {
-      error = new TicketlockError(
-        "UNIMPLEMENTED",
-        "the server is too old for the once and sequence options; upgrade the server",
-      );
-    }
     const isRejection = !(error instanceof Unavailable);
     // A rejected call had no effect, so it does not count as an attempt. A chain does not rely on that for `SHARD_BUSY` and still sends a
     // cancellation, because it continues with a new request ID.

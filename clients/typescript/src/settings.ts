@@ -6,7 +6,6 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
-import { createContext } from "./tls-contexts.js";
 import { fallbackEndpoint } from "./fallback.js";
 
 /** The version is hard-coded because a bundle has no package.json. A test checks that the two match. */
@@ -186,7 +185,7 @@ export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
         throw error;
       }
       ignoreIfInherited(error, certArgument);
-      return createContext(common);
+      return tls.createSecureContext(common);
     }
   };
   return () => {
@@ -249,7 +248,7 @@ function withCertificate(
     key = read(keyFile, setting);
   }
   try {
-    return createContext({ ...common, cert, key });
+    return tls.createSecureContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`,

@@ -1,13 +1,8 @@
 // Opens a connection's socket: resolves the hostname, tunnels through an HTTP proxy if there is one, and starts TLS. The sockets do not
 // keep the process alive.
 
-import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import {
-  request,
-  type OutgoingHttpHeaders,
-  type RequestOptions,
-} from "node:http";
+import { request, type OutgoingHttpHeaders } from "node:http";
 import { connect, isIP, type LookupFunction, type Socket } from "node:net";
 import { unescape } from "node:querystring";
 import { setImmediate } from "node:timers";
@@ -15,7 +10,6 @@ import * as tls from "node:tls";
 
 import type { Addresses } from "./addresses.js";
 import { afterRunning, sleep } from "./clock.js";
-import { toPortable, type PortableTls } from "./tls-contexts.js";
 import { proxyFor, type HttpProxy, type Way } from "./proxies.js";
 import { hostAndPort, USER_AGENT } from "./settings.js";
 
@@ -38,22 +32,10 @@ export interface Network {
   tls: () => tls.ConnectionOptions;
 }
 
-/** How a socket reached its endpoint, as plain data from which a worker thread can open a second connection. */
-export interface Route {
-  id: string;
-  origin: string;
-  /** The address of the endpoint or, if `tunnel` is set, of the proxy to send that CONNECT request to. */
-  peer: { host?: string; port?: number };
-  tunnel?: RequestOptions;
-  secure?: PortableTls;
-}
-
 /** Opens the socket for one connection, and owns every socket that it creates along the way. */
 export class Dialer {
   /** The peer's IP address, once connected. */
   address: string | undefined;
-  /** Set as soon as the socket is ready. */
-  route: Route | undefined;
   /** The hostnames that this dialer has looked up. */
   readonly names: string[] = [];
   /** The ways (proxy or direct) that were tried with remembered addresses instead of a fresh DNS result. */
@@ -96,31 +78,22 @@ export class Dialer {
   /** Returns a socket that is ready for HTTP/2. */
   async open(): Promise<Socket> {
     const socket = await this.reachEndpoint();
-    const proxy = this.way === "proxy" ? this.proxy?.url : undefined;
-    const route = {
-      id: randomUUID(),
-      origin: this.endpoint.origin,
-      peer: { host: socket.remoteAddress, port: socket.remotePort },
-      tunnel: proxy && tunnelRequest(proxy, this.endpoint),
-    };
     if (this.endpoint.protocol !== "https:") {
-      this.route = route;
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
     // SNI allows neither an IP address nor a trailing dot.
     const name = isIP(host) ? undefined : host.replace(/\.$/, "");
     const settings = this.network.tls();
-    const options = {
+    const secure = tls.connect({
       ...settings,
+      socket,
       host,
       servername: settings.servername ?? name,
       ALPNProtocols: ["h2"],
-    };
-    const secure = tls.connect({ ...options, socket });
+    });
     this.own(secure);
     await once(secure, "secureConnect");
-    this.route = { ...route, secure: toPortable(options, secure) };
     return secure;
   }
 
@@ -304,27 +277,23 @@ export function authorityOf(endpoint: URL): string {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
 }
 
-function tunnelRequest(
+/** Sends a CONNECT request for the endpoint over a socket that is connected to the HTTP proxy. */
+async function openTunnel(
+  socket: Socket,
   { username, password }: URL,
   endpoint: URL,
-): RequestOptions {
+): Promise<void> {
   const path = authorityOf(endpoint);
   const headers: OutgoingHttpHeaders = { host: path, "user-agent": USER_AGENT };
   if (username || password) {
     const login = Buffer.from(unescape(`${username}:${password}`));
     headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
   }
-  return { method: "CONNECT", path, headers };
-}
 
-/** Sends a CONNECT request for the endpoint over a socket that is connected to the HTTP proxy. */
-async function openTunnel(
-  socket: Socket,
-  proxy: URL,
-  endpoint: URL,
-): Promise<void> {
   const call = request({
-    ...tunnelRequest(proxy, endpoint),
+    method: "CONNECT",
+    path,
+    headers,
     createConnection: () => socket,
   });
   call.end();

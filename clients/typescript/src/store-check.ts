@@ -1,5 +1,5 @@
-// Detects independent servers in one endpoint list, which would each grant the same lock. A server with a file or memory store cannot have
-// standbys, so every other endpoint must be another address of that server.
+// Detects servers that a session must not use: those that are too old, and independent servers in one endpoint list, which would each grant
+// the same lock. A server with a file or memory store cannot have standbys, so every other endpoint must be another address of that server.
 
 import type { OutgoingHttpHeaders } from "node:http2";
 
@@ -57,6 +57,13 @@ export async function compareStores(
   }
   transports.forEach((transport) => transport.close());
   return conflict;
+}
+
+export function serverTooOld(endpoint: URL): TicketlockError {
+  return new TicketlockError(
+    "SERVER_TOO_OLD",
+    `the server at ${addressOf(endpoint)} is too old for this client; upgrade the server to 0.12.0 or later`,
+  );
 }
 
 function differentStores(first: URL, second: URL): TicketlockError {

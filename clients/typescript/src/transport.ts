@@ -23,7 +23,6 @@ import {
   type SessionEvent,
 } from "./api.js";
 import { afterRunning } from "./clock.js";
-import { sendByCourier } from "./courier.js";
 import {
   fromStatus,
   messageOf,
@@ -209,19 +208,6 @@ export class Transport {
         send(request, isLast);
       });
     });
-  }
-
-  /** Sends a call to the same peer from a worker thread, so that it does not depend on the event loop. The result is ignored. */
-  sendNow<Request, Response>(
-    method: Method<Request, Response>,
-    headers: OutgoingHttpHeaders,
-    request: Request,
-  ): void {
-    const { route } = this.dialer;
-    if (route && this.isTrusted) {
-      const frame = toFrame(new Writer(), method, request);
-      sendByCourier(route, this.headersOf(method.name, headers), frame);
-    }
   }
 
   /** Returns the error for a server that has not responded in time. */
@@ -560,12 +546,7 @@ function readStatus(
     const { details = [] } = STATUS.decode(encoded);
     for (const { typeUrl = "", value = Buffer.of() } of details) {
       if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
-        const { reason, domain, metadata } = ERROR_INFO.decode(value);
-        // Version 0.1 servers report the reason only in `ErrorInfo`.
-        if (!status.reason && domain === "ticketlock") {
-          status.reason = reason;
-        }
-        status.metadata = metadata;
+        status.metadata = ERROR_INFO.decode(value).metadata;
       } else if (typeUrl.endsWith("/google.rpc.RetryInfo")) {
         status.retryAfter = RETRY_INFO.decode(value).retryDelay ?? 0;
       }

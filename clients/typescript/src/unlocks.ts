@@ -48,11 +48,7 @@ export class Unlocks {
    * the lease: the unlock is deferred until the lease expires or `stopAwaitingWork` sends it.
    */
   abandon(ticket: Ticket, now: number): void {
-    // Servers up to version 0.2 ignore `abandoned` and would skip the lock delay. The `LOST` outcome makes them reject the unlock instead.
-    const outcome: Outcome | undefined = ticket.request.message.lockDelay
-      ? { status: "LOST" }
-      : undefined;
-    const call = this.create(ticket, { outcome, wasHeld: false });
+    const call = this.create(ticket, { wasHeld: false });
     call.isAbandoned = true;
     if (now < ticket.heldUntil) {
       call.awaitsWork = true;
@@ -121,10 +117,7 @@ export class Unlocks {
     }
   }
 
-  /**
-   * Retries an unlock after a temporary error. Any other error fails the unlock, but one that has an outcome is first retried without it,
-   * unless the client has given up the lock.
-   */
+  /** Retries an unlock after a temporary error. Any other error fails the unlock, but one that has an outcome is first retried without it. */
   onError(call: Unlock, error: TicketlockError, now: number): void {
     call.isDelayed = true;
     if (error instanceof Unavailable) {
@@ -132,7 +125,7 @@ export class Unlocks {
     }
     if (isTemporary(error)) {
       this.outbox.retryCall(call, error, now);
-    } else if (call.outcome && !call.isAbandoned) {
+    } else if (call.outcome) {
       // Retry without the outcome, so that the lock does not stay held just because its note is too long.
       call.outcome = undefined;
       call.error = error;
@@ -180,19 +173,15 @@ function errorOf(
 
   const { key, message } = ticket.request;
   if (releasedBy === "OTHER") {
-    return unlockedByOther(key);
+    return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
   }
   if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
     // The fallback text for when the server gives no reason. It must not claim that the lease expired if the server does not know the lock.
     const cause = result === "ALREADY_RELEASED" ? "EXPIRED" : "DISCONNECTED";
     return new LockLost(endedBy ?? "EXPIRED", lossText(key, endedBy ?? cause));
   }
-  if (!isRetry && releasedBy === "UNKNOWN") {
-    return forgotten(key);
-  }
   if (!isRetry) {
-    // Servers up to version 0.4 do not report who released a lock.
-    return unlockedByOther(key);
+    return forgotten(key);
   }
 
   // An earlier attempt probably succeeded and its response was lost. However, a server that has forgotten a lock loss responds the same
@@ -206,8 +195,4 @@ function errorOf(
 
 function forgotten(key: string): LockLost {
   return new LockLost("DISCONNECTED", lossText(key, "DISCONNECTED"));
-}
-
-function unlockedByOther(key: string): LockLost {
-  return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
 }

@@ -138,7 +138,6 @@ test("only plain requests form a chain, as far as the server allows", async (t) 
   for (const options of others) {
     await new Play(t, options).expect("lock a");
   }
-  await new Play(t, {}, { supportsIfGranted: false }).expect("lock a");
   await new Play(t, {}, { callsMax: 2 }).expect("lock a", "lock b if");
   await new Play(t, {}, { locksMax: 2 }).expect("lock a", "lock b if");
   await new Play(t, {}, { waitersMax: 1 }).expect(...CHAIN);
@@ -155,7 +154,7 @@ test("members that miss the message of their condition form the next chain", asy
 
 test("an unsent chain reaches neither the next stream, nor a server after a cancellation", async (t) => {
   const reconnected = new Play(t);
-  reconnected.driver.reconnect({ supportsIfGranted: false });
+  reconnected.driver.reconnect();
   await reconnected.expect("lock a");
 
   const cancelled = new Play(t);

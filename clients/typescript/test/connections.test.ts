@@ -169,7 +169,7 @@ test("a client follows a prefix to its partition, unless that exposes its creden
   const move = (prefix: string, partition: string): Promise<unknown> =>
     run(BINARY, ["move", prefix, partition, "--store", store]);
   await Promise.all([move("orders/", "orders"), move("remote/", "remote")]);
-  const token = (await client.lock("orders/1")).detach();
+  const token = await (await client.lock("orders/1")).handOver();
   assert.deepEqual(
     [
       (await client.get("orders/1")).holders.length,

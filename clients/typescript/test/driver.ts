@@ -23,7 +23,6 @@ const WELCOME = {
   locksMax: 10_000,
   waitersMax: 10_000,
   callsMax: 1_000,
-  supportsIfGranted: true,
 };
 export type Welcome = Partial<typeof WELCOME>;
 export const GRANT = { granted: { fencingToken: 7, ttl: 9_000 } };

@@ -89,9 +89,9 @@ test("a failure of the function only fails one attempt", async (t) => {
     return ann;
   };
   const client = connect(t, url, { tokenFunction });
-  const detached = await client.lock("ann/detached");
+  const token = await (await client.lock("ann/detached")).handOver();
   failures = 2;
-  assert(await client.unlockToken(detached.key, detached.detach()));
+  assert(await client.unlockToken("ann/detached", token));
   const held = await client.lock("ann/held");
   failures = Infinity;
   await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });

@@ -35,7 +35,7 @@ test("a job runs until it has succeeded", async (t) => {
 test("a request with a number queues again after its grant was withdrawn", async (t) => {
   const { url } = await serve(t);
   const client = connect(t, url);
-  const token = (await client.lock("k")).detach();
+  const token = await (await client.lock("k")).handOver();
   const onQueued = (): void => {
     // The event loop is blocked until the server has withdrawn the grant, and has given the lock to the command.
     execFileSync(

@@ -68,7 +68,7 @@ test("renewals keep neither a detached lock nor a manual one", async (t) => {
   const kept = await Promise.all(
     ["a", "b", "c"].map((key) => client.lock(key, { ttlMs: 6_000 })),
   );
-  (await client.lock("detached", { ttlMs: 7_000 })).detach();
+  await (await client.lock("detached", { ttlMs: 7_000 })).handOver();
   const manual = await client.lock("manual", {
     ttlMs: 7_000,
     autoRenew: false,
@@ -446,7 +446,7 @@ test("each odd value has an error that names its option", async (t) => {
   assert((await client.lock("k", lenient as never)).validForMs > 30_000);
 });
 
-test("programs of version 0.2 can pass null for the endpoints, and options with methods", async (t) => {
+test("a program can pass null for the endpoints, and options with methods", async (t) => {
   process.env.TICKETLOCK_ENDPOINT = (await serve(t)).url;
   const client = new Client(null);
   delete process.env.TICKETLOCK_ENDPOINT;

@@ -174,10 +174,7 @@ test("a lease ends in real time, and the server learns of it when its own lease 
   assert.deepEqual([driver.told(), driver.sent()], [["a lost EXPIRED"], []]);
   driver.wait(200);
   const [{ unlock } = {}] = driver.calls();
-  assert.deepEqual(
-    [unlock?.abandoned, unlock?.outcome?.status],
-    [true, "LOST"],
-  );
+  assert.deepEqual([unlock?.abandoned, unlock?.outcome], [true, undefined]);
 });
 
 test("requests wait in the client while too many are unanswered, and renewals overtake them", () => {
@@ -322,7 +319,7 @@ test("another store ends held locks and their unlocks", () => {
 
 test("a lock that has already ended counts as released only if a response was lost", () => {
   for (const [isRepeated, expected] of [
-    [false, "a unlocked UNLOCKED"],
+    [false, "a unlocked DISCONNECTED"],
     [true, "a unlocked"],
   ]) {
     const driver = new Driver();
@@ -331,18 +328,11 @@ test("a lock that has already ended counts as released only if a response was lo
       driver.calls();
     }
     driver.reconnect();
-    driver.answer({ unlock: { result: "ALREADY_RELEASED" } });
+    driver.answer({
+      unlock: { result: "ALREADY_RELEASED", releasedBy: "UNKNOWN" },
+    });
     assert.deepEqual(driver.told(), [expected]);
   }
-});
-
-test("a lock that the server has forgotten blames no other program", () => {
-  const driver = new Driver();
-  driver.session.unlock(driver.hold("a"), undefined, driver.now);
-  driver.answer({
-    unlock: { result: "ALREADY_RELEASED", releasedBy: "UNKNOWN" },
-  });
-  assert.deepEqual(driver.told(), ["a unlocked DISCONNECTED"]);
 });
 
 test("a detach is repeated after an outage, and never gives the lock up", () => {
@@ -434,13 +424,6 @@ test("a message that is too large is split, and only a single call fails for it"
   );
 });
 
-test("a server that does not know the mode of jobs is reported as too old", () => {
-  const driver = new Driver();
-  driver.request("k", { once: "monday" });
-  driver.answer({ error: { code: 3, reason: "INVALID_MODE" } });
-  assert.equal(driver.told()[0], "k failed UNIMPLEMENTED");
-});
-
 test("a repeated unlock does not confirm the success of a job", () => {
   const driver = new Driver();
   driver.session.unlock(
@@ -469,11 +452,4 @@ test("the end of maxHoldMs is not reported as a failed renewal", () => {
       "MAX_HOLD: lock k was lost: its maximum hold time was reached",
     );
   }
-});
-
-test("the one member of an older server is the list of members", () => {
-  const driver = new Driver();
-  const ticket = driver.request("k", { permits: 2 });
-  driver.answer({ granted: { ...GRANT.granted, member: "a" } });
-  assert.deepEqual(ticket.members, ["a"]);
 });

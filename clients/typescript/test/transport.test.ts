@@ -62,8 +62,9 @@ async function checkCalls(t: TestContext, url: string): Promise<void> {
   const leader = await client.lock("leader");
   const keys = Array.from({ length: 40 }, (_, number) => `key/${number}`);
   const locks = await Promise.all(keys.map((key) => client.lock(key)));
+  await Promise.all(locks.map((lock) => lock.handOver()));
   const results = await Promise.all(
-    locks.map((lock) => client.unlockToken(lock.key, lock.detach())),
+    locks.map((lock) => client.unlockToken(lock.key, lock.fencingToken)),
   );
   assert(results.every(Boolean));
   await leader.unlock();

@@ -420,7 +420,6 @@ var sessionEvent = message({
       previousOutcome: [7, outcome],
       maxHoldLeft: [8, duration],
       slot: [9, integer],
-      member: [10, text],
       members: [11, repeated(text)]
     })
   ],
@@ -463,7 +462,6 @@ var sessionResponse = message({
       locksMax: [5, integer],
       waitersMax: [6, integer],
       callsMax: [7, integer],
-      supportsIfGranted: [9, flag],
       store: [10, text]
     })
   ],
@@ -512,11 +510,7 @@ var GET_SERVER_INFO = {
 var STATUS = message({
   details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))]
 });
-var ERROR_INFO = message({
-  reason: [1, text],
-  domain: [2, text],
-  metadata: [3, entries]
-});
+var ERROR_INFO = message({ metadata: [3, entries] });
 var RETRY_INFO = message({ retryDelay: [1, duration] });
 function isJob({ mode: mode2, recordRun }) {
   return mode2 === "EXCLUSIVE_JOB" || Boolean(recordRun);
@@ -788,8 +782,7 @@ function refusalText(key, reason) {
   return `lock ${key} was not acquired${cause ? `: ${cause}` : ""}`;
 }
 function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
-  const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
-  const owner = winner?.owner ?? newer;
+  const owner = winner?.owner;
   const details = owner ? { metadata: { winner: owner } } : {};
   if (reason === "ALREADY_DONE") {
     return new AlreadyDone(reason, refusalText(key, reason), details);
@@ -984,27 +977,7 @@ import { BlockList, isIP as isIP2, isIPv4 } from "node:net";
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync as readFileSync2, statSync as statSync2 } from "node:fs";
 import { resolve } from "node:path";
-import * as tls2 from "node:tls";
-
-// ../../clients/typescript/src/tls-contexts.ts
 import * as tls from "node:tls";
-var sources = /* @__PURE__ */ new WeakMap();
-function createContext(options) {
-  const context = tls.createSecureContext(options);
-  sources.set(context, { ...options });
-  return context;
-}
-function toPortable({ secureContext, ...settings }, socket) {
-  const source = secureContext && sources.get(secureContext);
-  const data = Object.entries({ ...source, ...settings }).filter(
-    ([, value]) => typeof value !== "function"
-  );
-  return {
-    options: { ...Object.fromEntries(data), rejectUnauthorized: false },
-    fingerprint: socket.getPeerCertificate().fingerprint256,
-    canVerify: source !== void 0 && !settings.checkServerIdentity
-  };
-}
 
 // ../../clients/typescript/src/fallback.ts
 import { readFileSync, statSync } from "node:fs";
@@ -1174,7 +1147,7 @@ function tlsSource(options) {
         throw error;
       }
       ignoreIfInherited(error, certArgument);
-      return createContext(common);
+      return tls.createSecureContext(common);
     }
   };
   return () => {
@@ -1221,7 +1194,7 @@ function withCertificate(common, certFile, keyFile) {
     key = read(keyFile, setting);
   }
   try {
-    return createContext({ ...common, cert, key });
+    return tls.createSecureContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`
@@ -1240,10 +1213,10 @@ function readAuthorities(file) {
   return content;
 }
 function defaultAuthorities() {
-  const newerTls = tls2;
+  const newerTls = tls;
   const system = newerTls.getCACertificates?.("system") ?? [];
   return [
-    ...tls2.rootCertificates,
+    ...tls.rootCertificates,
     ...system,
     ...systemFiles().map((file) => readFileSync2(file, "utf8"))
   ];
@@ -1381,119 +1354,13 @@ import {
 import { unescape as unescape2 } from "node:querystring";
 import { setImmediate as setImmediate2 } from "node:timers";
 
-// ../../clients/typescript/src/courier.ts
-import { Worker } from "node:worker_threads";
-var WAIT_MS = 5e3;
-var IDLE_MS = 2 * WAIT_MS;
-var WORKER_SOURCE = `
-const { once } = require("node:events");
-const { parentPort, workerData: { unsent, unanswered } } = require("node:worker_threads");
-const connections = new Map();
-const ignore = () => undefined;
-
-async function connect({ origin, peer, tunnel, secure }, signal) {
-  let socket = require("node:net").connect({ ...peer, noDelay: true, signal }).on("error", ignore);
-  await once(socket, "connect");
-
-  if (tunnel) {
-    const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
-    const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
-    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy rejected the CONNECT request");
-    socket.unshift(head);
-  }
-
-  if (secure) {
-    socket = require("node:tls").connect({ ...secure.options, socket }).on("error", ignore);
-    await once(socket, "secureConnect", { signal });
-    const { fingerprint256 } = socket.getPeerCertificate();
-    const isKnown = fingerprint256 && fingerprint256 === secure.fingerprint;
-    if (!isKnown && !(secure.canVerify && socket.authorized)) throw new Error("the certificate is not trusted");
-  }
-  return require("node:http2").connect(origin, { createConnection: () => socket }).on("error", ignore);
-}
-
-function sessionFor(route) {
-  let connection = connections.get(route.id);
-  if (!connection) {
-    const controller = new AbortController();
-    const session = connect(route, controller.signal);
-    const forget = () => connections.get(route.id) === connection && connections.delete(route.id);
-    session.then((open) => open.on("goaway", forget).on("close", forget), forget);
-    connection = { session, idle: setTimeout(() => controller.abort(), ${IDLE_MS}) };
-    connections.set(route.id, connection);
-  }
-  connection.idle.refresh();
-  return connection.session;
-}
-
-function countDown(counter) {
-  Atomics.sub(counter, 0, 1);
-  Atomics.notify(counter, 0);
-}
-
-parentPort.on("message", ({ route, headers, body }) => {
-  const opened = sessionFor(route).then((session) => session.request(headers).on("error", ignore).resume());
-  const closed = opened.then((stream) => once(stream, "close"));
-  const written = opened.then((stream) => once(stream.end(body), "finish"));
-  Promise.race([written, closed]).catch(ignore).then(() => countDown(unsent));
-  closed.catch(ignore).then(() => countDown(unanswered));
-});
-`;
-var Courier = class {
-  unsent = newCounter();
-  unanswered = newCounter();
-  worker = new Worker(WORKER_SOURCE, {
-    eval: true,
-    workerData: { unsent: this.unsent, unanswered: this.unanswered },
-    // Do not run the application's preloaded modules again in the worker.
-    execArgv: [],
-    env: {}
-  });
-  constructor() {
-    this.worker.on("error", () => void 0).unref();
-    process.on("exit", () => waitForZero(this.unanswered));
-  }
-  send(route, headers, body) {
-    const isStuck = Atomics.load(this.unsent, 0) > 0;
-    this.worker.postMessage({ route, headers, body });
-    Atomics.add(this.unsent, 0, 1);
-    Atomics.add(this.unanswered, 0, 1);
-    if (!isStuck) {
-      const isExiting = "_exiting" in process && process._exiting;
-      waitForZero(isExiting ? this.unanswered : this.unsent);
-    }
-  }
-};
-var courier;
-function sendByCourier(route, headers, body) {
-  try {
-    courier ??= new Courier();
-    courier.send(route, headers, body);
-  } catch {
-  }
-}
-function newCounter() {
-  return new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
-}
-function waitForZero(counter) {
-  const end = clock() + WAIT_MS;
-  let count = Atomics.load(counter, 0);
-  while (count > 0 && clock() < end) {
-    Atomics.wait(counter, 0, count, end - clock());
-    count = Atomics.load(counter, 0);
-  }
-}
-
 // ../../clients/typescript/src/sockets.ts
-import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import {
-  request
-} from "node:http";
+import { request } from "node:http";
 import { connect, isIP as isIP3 } from "node:net";
 import { unescape } from "node:querystring";
 import { setImmediate } from "node:timers";
-import * as tls3 from "node:tls";
+import * as tls2 from "node:tls";
 var ATTEMPT_MS = 500;
 var REMEMBERED_MS = 400;
 var WAY_MS = 1e3;
@@ -1507,8 +1374,6 @@ var Dialer = class {
   network;
   /** The peer's IP address, once connected. */
   address;
-  /** Set as soon as the socket is ready. */
-  route;
   /** The hostnames that this dialer has looked up. */
   names = [];
   /** The ways (proxy or direct) that were tried with remembered addresses instead of a fresh DNS result. */
@@ -1541,30 +1406,21 @@ var Dialer = class {
   /** Returns a socket that is ready for HTTP/2. */
   async open() {
     const socket = await this.reachEndpoint();
-    const proxy = this.way === "proxy" ? this.proxy?.url : void 0;
-    const route = {
-      id: randomUUID(),
-      origin: this.endpoint.origin,
-      peer: { host: socket.remoteAddress, port: socket.remotePort },
-      tunnel: proxy && tunnelRequest(proxy, this.endpoint)
-    };
     if (this.endpoint.protocol !== "https:") {
-      this.route = route;
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
     const name = isIP3(host) ? void 0 : host.replace(/\.$/, "");
     const settings = this.network.tls();
-    const options = {
+    const secure = tls2.connect({
       ...settings,
+      socket,
       host,
       servername: settings.servername ?? name,
       ALPNProtocols: ["h2"]
-    };
-    const secure = tls3.connect({ ...options, socket });
+    });
     this.own(secure);
     await once(secure, "secureConnect");
-    this.route = { ...route, secure: toPortable(options, secure) };
     return secure;
   }
   /**
@@ -1717,18 +1573,17 @@ function describeCause(cause) {
 function authorityOf(endpoint) {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
 }
-function tunnelRequest({ username, password }, endpoint) {
+async function openTunnel(socket, { username, password }, endpoint) {
   const path = authorityOf(endpoint);
   const headers = { host: path, "user-agent": USER_AGENT };
   if (username || password) {
     const login = Buffer.from(unescape(`${username}:${password}`));
     headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
   }
-  return { method: "CONNECT", path, headers };
-}
-async function openTunnel(socket, proxy, endpoint) {
   const call = request({
-    ...tunnelRequest(proxy, endpoint),
+    method: "CONNECT",
+    path,
+    headers,
     createConnection: () => socket
   });
   call.end();
@@ -1872,14 +1727,6 @@ var Transport = class {
         send2(request2, isLast);
       });
     });
-  }
-  /** Sends a call to the same peer from a worker thread, so that it does not depend on the event loop. The result is ignored. */
-  sendNow(method, headers, request2) {
-    const { route } = this.dialer;
-    if (route && this.isTrusted) {
-      const frame = toFrame(new Writer(), method, request2);
-      sendByCourier(route, this.headersOf(method.name, headers), frame);
-    }
   }
   /** Returns the error for a server that has not responded in time. */
   timeoutError() {
@@ -2160,11 +2007,7 @@ function readStatus(trailers) {
     const { details = [] } = STATUS.decode(encoded);
     for (const { typeUrl = "", value = Buffer.of() } of details) {
       if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
-        const { reason, domain, metadata } = ERROR_INFO.decode(value);
-        if (!status.reason && domain === "ticketlock") {
-          status.reason = reason;
-        }
-        status.metadata = metadata;
+        status.metadata = ERROR_INFO.decode(value).metadata;
       } else if (typeUrl.endsWith("/google.rpc.RetryInfo")) {
         status.retryAfter = RETRY_INFO.decode(value).retryDelay ?? 0;
       }
@@ -3641,42 +3484,18 @@ var Lock = class {
    * Lets another process take over this lock without releasing it. Returns the fencing token, which that process passes to `Client.renew`
    * to keep the lock, or to `Client.unlockToken` to release it.
    *
-   * This call renews the lease one last time and waits for the server's acknowledgment. Automatic renewal stops, even if the call throws
-   * `Unavailable`.
+   * This call renews the lease one last time and waits for the server's acknowledgment, so await it before the process exits or
+   * blocks. It throws `LockLost` if the lock is no longer held, and `Unavailable` if no server responds. Automatic renewal stops either way.
    */
   async handOver() {
-    this.startDetach();
-    this.releasing = new Pending();
-    refProcess();
-    await this.releasing.promise;
-    return this.fencingToken;
-  }
-  /**
-   * Stops renewing the lock without releasing it, and returns the fencing token with which another process can take it over. Use it instead
-   * of `handOver` where you cannot await, such as just before `process.exit`.
-   *
-   * The call blocks for up to 5 s while it notifies the server, but does not wait for a reply. When your process exits, it waits up to 5 s
-   * for that reply. If none arrives, the server may not know about the handoff.
-   *
-   * The call notifies the server in the background, without blocking, in any of these cases:
-   *
-   * - No server is connected.
-   * - Node.js does not permit worker threads.
-   * - The client certificate is in the `tls.secureContext` option.
-   */
-  detach() {
-    this.startDetach();
-    const { key, fencingToken } = this;
-    this.connection.sendNow(RENEW, {
-      items: [{ key, fencingToken, detach: true }]
-    });
-    return fencingToken;
-  }
-  startDetach() {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
     this.end();
     this.leaveInBackground();
+    this.releasing = new Pending();
+    refProcess();
+    await this.releasing.promise;
+    return this.fencingToken;
   }
   /**
    * Releases the lock at the end of an `await using` block. If no server responds, the client keeps trying in the background.
@@ -4765,7 +4584,7 @@ var MultiKeyAcquirer = class {
     const { client, requests } = this.plan;
     const partition = client.partitions.find(requests[index].key);
     const connection = partition.connection();
-    if (!connection.session.supportsChains) {
+    if (!connection.session.isWelcomed) {
       return void 0;
     }
     const chosen = [];
@@ -5363,6 +5182,7 @@ var Dispatcher = class {
 };
 
 // ../../clients/typescript/src/hooks.ts
+import * as tls3 from "node:tls";
 var RESERVED_HEADER = /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
 function ownTokenSource(options, timeoutMs) {
   const { tokenFunction } = options;
@@ -5393,7 +5213,7 @@ function ownTlsSource(options) {
   }
   const settings = { ...options.tls };
   try {
-    settings.secureContext ??= createContext(settings);
+    settings.secureContext ??= tls3.createSecureContext(settings);
   } catch (error) {
     const { code } = error;
     throw new TypeError(
@@ -5721,6 +5541,12 @@ async function compareStores(servers, current, { storeId }, others, headers) {
   transports.forEach((transport) => transport.close());
   return conflict;
 }
+function serverTooOld(endpoint) {
+  return new TicketlockError(
+    "SERVER_TOO_OLD",
+    `the server at ${addressOf(endpoint)} is too old for this client; upgrade the server to 0.12.0 or later`
+  );
+}
 function differentStores(first, second) {
   return new TicketlockError(
     "DIFFERENT_STORES",
@@ -5733,7 +5559,7 @@ function addressOf(url) {
 
 // ../../clients/typescript/src/connection.ts
 var PING_MS = 3e3;
-var IDLE_MS2 = 3e5;
+var IDLE_MS = 3e5;
 var SPLIT_MIN = 16;
 var UNAVAILABLE = 14;
 var Connection = class {
@@ -5768,10 +5594,6 @@ var Connection = class {
       this.isFlushPlanned = true;
       process.nextTick(this.flush);
     }
-  }
-  /** Sends a unary RPC synchronously with the session's credentials, if a server is connected. The response is ignored. */
-  sendNow(method, request2) {
-    this.stream?.transport.sendNow(method, this.stream.headers, request2);
   }
   /** Waits until the session has no requests, locks or pending unlocks, other than those of `ignored`. */
   emptied(ignored = /* @__PURE__ */ new Set()) {
@@ -5885,7 +5707,7 @@ var Connection = class {
       return;
     }
     session.probeServer(stream.awaitingSince);
-    if (session.isEmpty && now > this.usedAt + IDLE_MS2) {
+    if (session.isEmpty && now > this.usedAt + IDLE_MS) {
       this.disconnect(endedEarly());
       return;
     }
@@ -5941,10 +5763,14 @@ var Connection = class {
     });
     return stream;
   }
-  /** Order: compares the endpoints' stores before the session sees the first `Welcome`, which makes it send its lock requests. */
+  /** Order: checks the server's version and store before the session sees the `Welcome`, which makes it send its lock requests. */
   async onWelcome(stream, response, welcome) {
     const { servers } = this;
     const { endpoint } = stream.transport;
+    if (!welcome.store) {
+      this.fail(stream, serverTooOld(endpoint));
+      return;
+    }
     const others = endpointsToCheck(servers, endpoint, welcome);
     if (others.length > 0) {
       stream.awaitingSince = this.session.runMs;
@@ -6114,8 +5940,7 @@ var Unlocks = class {
    * the lease: the unlock is deferred until the lease expires or `stopAwaitingWork` sends it.
    */
   abandon(ticket, now) {
-    const outcome2 = ticket.request.message.lockDelay ? { status: "LOST" } : void 0;
-    const call = this.create(ticket, { outcome: outcome2, wasHeld: false });
+    const call = this.create(ticket, { wasHeld: false });
     call.isAbandoned = true;
     if (now < ticket.heldUntil) {
       call.awaitsWork = true;
@@ -6173,10 +5998,7 @@ var Unlocks = class {
       this.onFinished(ticket, new LockLost("EXPIRED", text2));
     }
   }
-  /**
-   * Retries an unlock after a temporary error. Any other error fails the unlock, but one that has an outcome is first retried without it,
-   * unless the client has given up the lock.
-   */
+  /** Retries an unlock after a temporary error. Any other error fails the unlock, but one that has an outcome is first retried without it. */
   onError(call, error, now) {
     call.isDelayed = true;
     if (error instanceof Unavailable) {
@@ -6184,7 +6006,7 @@ var Unlocks = class {
     }
     if (isTemporary(error)) {
       this.outbox.retryCall(call, error, now);
-    } else if (call.outcome && !call.isAbandoned) {
+    } else if (call.outcome) {
       call.outcome = void 0;
       call.error = error;
       this.outbox.addCall(call);
@@ -6221,17 +6043,14 @@ function errorOf({ ticket, outcome: outcome2, wasHeld, isRetry }, { result, ende
   }
   const { key, message: message2 } = ticket.request;
   if (releasedBy === "OTHER") {
-    return unlockedByOther(key);
+    return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
   }
   if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
     const cause = result === "ALREADY_RELEASED" ? "EXPIRED" : "DISCONNECTED";
     return new LockLost(endedBy ?? "EXPIRED", lossText(key, endedBy ?? cause));
   }
-  if (!isRetry && releasedBy === "UNKNOWN") {
-    return forgotten(key);
-  }
   if (!isRetry) {
-    return unlockedByOther(key);
+    return forgotten(key);
   }
   if (outcome2?.status === "SUCCESS" && isJob(message2)) {
     const text2 = `lock ${key} is no longer held, but no server acknowledged the job's success; the job may run again`;
@@ -6241,9 +6060,6 @@ function errorOf({ ticket, outcome: outcome2, wasHeld, isRetry }, { result, ende
 }
 function forgotten(key) {
   return new LockLost("DISCONNECTED", lossText(key, "DISCONNECTED"));
-}
-function unlockedByOther(key) {
-  return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
 }
 
 // ../../clients/typescript/src/session.ts
@@ -6281,8 +6097,6 @@ var Session = class {
   runMs = 0;
   /** True once the server has answered the current stream's `Hello`. */
   isWelcomed = false;
-  /** True if the current stream's server supports `ifGranted`. Older servers would ignore that field. */
-  supportsChains = false;
   /** Set by the dispatcher when the client starts closing. */
   isClosing = false;
   /** All tickets that have not ended. */
@@ -6470,7 +6284,6 @@ var Session = class {
     this.lastError = error;
     this.isOpen = false;
     this.isWelcomed = false;
-    this.supportsChains = false;
     this.quietEnd = Infinity;
     this.leases.heartbeat = void 0;
     for (const ticket of this.tickets) {
@@ -6651,8 +6464,7 @@ var Session = class {
     heartbeat = 1e4,
     locksMax = 1,
     waitersMax = 1,
-    callsMax = 1,
-    supportsIfGranted = false
+    callsMax = 1
   }, now) {
     const store = storeId?.toString("hex") ?? "";
     if (store !== this.storeId) {
@@ -6661,7 +6473,6 @@ var Session = class {
     this.storeId = store;
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
-    this.supportsChains = supportsIfGranted;
     this.lastError = void 0;
     this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
@@ -6781,8 +6592,7 @@ var Session = class {
     ttl = 0,
     maxHoldLeft,
     slot,
-    member,
-    members
+    members = []
   }, isImmediate, finalAsOf, now) {
     ticket.grantedMs = ttl;
     if (ticket.phase !== "held") {
@@ -6791,7 +6601,7 @@ var Session = class {
       ticket.lowestValid = lowestValid;
       ticket.previousOutcome = previousOutcome;
       ticket.slot = slot;
-      ticket.members = members ?? (member ? [member] : []);
+      ticket.members = members;
       ticket.heldUntil = 0;
       ticket.margin?.onGranted();
       if (maxHoldLeft !== void 0) {
@@ -6853,12 +6663,6 @@ var Session = class {
   }
   /** Handles a failed `lock` call: retries it after a delay, or fails the request if it cannot succeed in time. */
   onLockError(ticket, error, now) {
-    if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
-      error = new TicketlockError(
-        "UNIMPLEMENTED",
-        "the server is too old for the once and sequence options; upgrade the server"
-      );
-    }
     const isRejection = !(error instanceof Unavailable);
     const needsCancel = ticket.isChained && error.reason === "SHARD_BUSY";
     if (isRejection && ticket.attachment === "unanswered" && !needsCancel) {

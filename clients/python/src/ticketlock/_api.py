@@ -44,13 +44,11 @@ def enum_number(enum: str, name: str) -> int:
 RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_RELEASED")
 ALREADY_RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_ALREADY_RELEASED")
 RELEASED_BY_OTHER = enum_number("ReleasedBy", "RELEASED_BY_OTHER")
-RELEASED_BY_UNKNOWN = enum_number("ReleasedBy", "RELEASED_BY_UNKNOWN")
 RENEWED = enum_number("RenewStatus", "RENEW_STATUS_RENEWED")
 INVALID_TTL = enum_number("RenewStatus", "RENEW_STATUS_INVALID_TTL")
 ATTACH_ONLY = enum_number("AttachMode", "ATTACH_MODE_ONLY")
 EXCLUSIVE_JOB = enum_number("LockMode", "LOCK_MODE_EXCLUSIVE_JOB")
 OUTCOME_SUCCESS = enum_number("OutcomeStatus", "OUTCOME_STATUS_SUCCESS")
-OUTCOME_LOST = enum_number("OutcomeStatus", "OUTCOME_STATUS_LOST")
 
 
 def reason(enum: str, number: int) -> str:

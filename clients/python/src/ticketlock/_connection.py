@@ -28,7 +28,7 @@ from ticketlock._servers import Failure, Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
 from ticketlock._stalls import Stalls
-from ticketlock._store_check import StoreCheck, endpoints_to_check
+from ticketlock._store_check import StoreCheck, endpoints_to_check, server_too_old
 from ticketlock._tokens import LATE_TOKEN, TokenSource
 from ticketlock.errors import Error, Unavailable
 
@@ -189,6 +189,10 @@ class Connection:
             # server than the link's `GetServerInfo` call.
             if not link.accepts_store(message.welcome.store_id):
                 return self._fail_session(link.error(OTHER_STORE))
+            # A server that omits `store` may ignore options such as `permits`.
+            if not message.welcome.store:
+                error = server_too_old(link.endpoint)
+                return self._fail_session(error, keeps_server=True)
             # Order: compare the stores before the session sees the `Welcome`, which
             # makes it send its lock requests.
             if others := endpoints_to_check(self.servers, message.welcome):

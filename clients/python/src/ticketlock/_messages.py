@@ -144,7 +144,6 @@ class Welcome(Message, Protocol):
     locks_max: int
     waiters_max: int
     calls_max: int
-    supports_if_granted: bool
     store: str
 
 
@@ -186,7 +185,6 @@ class Granted(Message, Protocol):
     lowest_valid: int
     previous_outcome: Outcome
     slot: int
-    member: str
     members: Sequence[str]
 
 

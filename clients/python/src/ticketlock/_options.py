@@ -236,8 +236,6 @@ class Terms:
             client_renews=True,
             reports_detach=True,
             queues_again=self.has_permits and not newest,
-            # An older server rejects this mode, instead of silently ignoring `once` or
-            # `sequence`.
             mode=_api.EXCLUSIVE_JOB if condition else self.mode.name,
             permits=self.mode.permits,
             capacity=self.mode.capacity,

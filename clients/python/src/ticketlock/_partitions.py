@@ -13,8 +13,7 @@ Endpoints = tuple[SplitResult, ...]
 # every redirect after the first is delayed.
 _HOPS_MAX = 8
 _HOP_SECONDS = 0.2
-# The size of the route cache. A store has at most 1,000 prefixes, but older servers do
-# not report the prefix, so each key then needs its own entry.
+# Bound: cached prefix routes. A store has at most 1,000 prefixes.
 _ROUTES_MAX = 4096
 
 

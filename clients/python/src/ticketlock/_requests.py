@@ -87,7 +87,6 @@ class Requests:
         self.has_late_request = False
         # The server's limit on tickets per session, from `Welcome`.
         self.tickets_max = math.inf
-        self._supports_chains = False
         # An ordered set: tickets appear in the order in which they were requested.
         self.tickets: dict[Ticket, None] = {}
         self._enclosing_bytes_max = _ENCLOSING_BYTES_MAX
@@ -109,7 +108,7 @@ class Requests:
 
     def room_for_chain(self) -> int:
         """Returns how many tickets `lock_chain` can currently accept."""
-        if not self.is_welcomed or not self._supports_chains:
+        if not self.is_welcomed:
             return 0
         return int(self.tickets_max) - len(self.tickets)
 
@@ -277,7 +276,6 @@ class Requests:
         self.outage = None
         self._problem = "no server responded in time"
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
-        self._supports_chains = welcome.supports_if_granted
         for ticket in list(self.tickets):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
@@ -556,9 +554,6 @@ class Requests:
             ticket.set_previous_outcome(granted.previous_outcome)
         ticket.slot = granted.slot if granted.HasField("slot") else None
         ticket.members = tuple(granted.members)
-        if granted.member and not ticket.members:
-            # Older servers send only the single `member` field.
-            ticket.members = (granted.member,)
         # A grant needs an acknowledgment unless it is final, or is the immediate
         # response to the first attempt.
         if event.is_final_grant:
@@ -618,12 +613,6 @@ class Requests:
     def _on_lock_error(
         self, ticket: Ticket, was_new: bool, error: Error, now: float
     ) -> None:
-        if error.reason == "INVALID_MODE" and ticket.request.mode == _api.EXCLUSIVE_JOB:
-            error = Error(
-                "UNIMPLEMENTED",
-                "the server is too old for the once and sequence options; "
-                "upgrade the server",
-            )
         if ticket.phase is GRANTED:
             ticket.phase = WAITING
             ticket.token = 0
@@ -835,10 +824,6 @@ def _abandoning_call(ticket: Ticket) -> Call:
         request_id=ticket.request.request_id,
         abandoned=True,
     )
-    if _api.seconds(ticket.request.lock_delay):
-        # Servers up to version 0.2 ignore `abandoned` and would skip the lock delay.
-        # This outcome makes them reject the unlock instead.
-        body.outcome.status = _api.OUTCOME_LOST
     return Call("unlock", body, ticket)
 
 

@@ -1,4 +1,5 @@
-"""Detects independent servers in one endpoint list, which would each grant a lock.
+"""Detects servers that a session must not use: those that are too old, and independent
+servers in one endpoint list, which would each grant a lock.
 
 A server with a file or memory store cannot have standbys, so every other endpoint must
 be another address of that server.
@@ -122,6 +123,14 @@ class StoreCheck:
     def _finish(self, error: Error | None) -> None:
         self.cancel()
         self._on_done(error)
+
+
+def server_too_old(endpoint: SplitResult) -> Error:
+    return Error(
+        "SERVER_TOO_OLD",
+        f"the server at {_host_and_port(endpoint)} is too old for this client; "
+        "upgrade the server to 0.12.0 or later",
+    )
 
 
 def _different_stores(first: SplitResult, second: SplitResult) -> Error:

@@ -380,11 +380,8 @@ class Ticket:
             # If the unlock was retried, an earlier attempt may have released the lock.
             loss._is_forgotten = call.attempts <= 1
             return loss
-        if call.attempts <= 1 and response.released_by == _api.RELEASED_BY_UNKNOWN:
-            return self.forgotten("DISCONNECTED")
         if call.attempts <= 1:
-            # Servers up to version 0.4 do not report who released a lock.
-            return self.unlocked_by_other()
+            return self.forgotten("DISCONNECTED")
         is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
         # An earlier attempt may have succeeded and its response been lost. But a server
         # that no longer remembers a lost lock gives the same answer.

@@ -66,7 +66,7 @@ export class MultiKeyAcquirer {
     const { client, requests } = this.plan;
     const partition = client.partitions.find(requests[index]!.key);
     const connection = partition.connection();
-    if (!connection.session.supportsChains) {
+    if (!connection.session.isWelcomed) {
       return undefined;
     }
 
