@@ -12,7 +12,7 @@ image:
 # Required. Secret containing the server TLS certificate (tls.crt and tls.key). Renewed certificates are reloaded without a restart.
 # If the Secret also contains ca.crt, the CLI inside the pods trusts that CA. The certificate must cover these hostnames:
 #   volume:                            NAME.NAMESPACE.svc.cluster.local
-#   database with `fixedAddresses`:    the above, plus NAME-0.NAMESPACE.svc.cluster.local, NAME-1.NAMESPACE.svc.cluster.local, etc.
+#   database (default):                the above, plus NAME-0.NAMESPACE.svc.cluster.local, NAME-1.NAMESPACE.svc.cluster.local, etc.
 #   database without `fixedAddresses`: *.NAME.NAMESPACE.svc.cluster.local
 tls:
   secret: ""
@@ -56,10 +56,11 @@ database:
   clientCertificate:
     secret: ""
 
-# Create a Service per pod so that each server has a stable IP address. Recommended with a database: otherwise, a replacement pod gets a
-# new address, and stale DNS records can cause clients to lose their locks. This changes the server hostnames, so read
-# docs/operate/kubernetes-maintenance.md before switching.
-fixedAddresses: false
+# With a database, create a Service per pod so that each server has a stable IP address. Otherwise, a replacement pod gets a new address,
+# and stale DNS records can cause clients to lose their locks. If unset, this is true for a new installation, and `helm upgrade` keeps the
+# installed value. `helm template` and Argo CD cannot see the installed value and use true, so set it explicitly there.
+# A change affects the server hostnames, so read docs/operate/kubernetes-maintenance.md before switching.
+fixedAddresses: null
 
 # Additional `ticketlock serve` options, for example:
 #   ttl-max: 1h

@@ -30,7 +30,7 @@ SEVERAL: Tree = {
     "replicas": 2,
     "database": {"url": "etcd://etcd:2379"},
 }
-FIXED: Tree = {**SEVERAL, "fixedAddresses": True}
+UNFIXED: Tree = {**SEVERAL, "fixedAddresses": False}
 # YAML would read these as numbers, booleans or syntax, unless they are quoted.
 NUMBER, SYNTAX = "1e3", 'a: "b" #c\n- {{ .d }} \\ <no value> ü'
 EVERYTHING: Tree = {
@@ -177,13 +177,13 @@ class ObjectsTest(unittest.TestCase):
 
     def test_pods_do_not_depend_on_the_number_of_replicas(self) -> None:
         """Otherwise, Kubernetes would restart the first server while it removes the second."""
-        for values in (SEVERAL, FIXED):
+        for values in (SEVERAL, UNFIXED):
             one, two = Release({**values, "replicas": 1}), Release(values)
             self.assertEqual(one.stateful_set["template"], two.stateful_set["template"])
 
-    def test_fixed_addresses_give_each_pod_a_service(self) -> None:
+    def test_by_default_each_pod_has_a_service(self) -> None:
         """The services also publish a pod that is not ready, and Prometheus does not scrape it through them."""
-        release = Release(FIXED)
+        release = Release(SEVERAL)
         pods = ["locks-ticketlock-0", "locks-ticketlock-1"]
         self.assertEqual(list(release.pod_services), pods)
         labels = release.stateful_set["template"]["metadata"]["labels"]
@@ -202,19 +202,21 @@ class ObjectsTest(unittest.TestCase):
         names = ", ".join(["locks-ticketlock.apps.svc.cluster.local", *hosts])
         self.assertIn(f"valid for {names}.", release.notes)
         self.assertNotIn("WARNING", release.notes)
+        explicit = Release({**SEVERAL, "fixedAddresses": True})
+        self.assertEqual(vars(explicit), vars(release))
         # The previous names still lead to the pods.
         self.assertEqual(
-            release.objects["Service"], Release(SEVERAL).objects["Service"]
+            release.objects["Service"], Release(UNFIXED).objects["Service"]
         )
 
     def test_without_fixed_addresses_the_notes_name_the_cost_of_a_restart(self) -> None:
-        single = Release({**SEVERAL, "replicas": 1})
+        single = Release({**UNFIXED, "replicas": 1})
         self.assertEqual(single.pod_services, {})
         self.assertIn("lose their locks whenever the server restarts", single.notes)
-        self.assertIn("fixedAddresses=true", Release(SEVERAL).notes)
+        self.assertIn("fixedAddresses=true", Release(UNFIXED).notes)
 
     def test_a_server_on_a_volume_already_has_a_fixed_address(self) -> None:
-        plain, fixed = Release(SECURE), Release({**SECURE, "fixedAddresses": True})
+        plain, fixed = Release({**SECURE, "fixedAddresses": False}), Release(SECURE)
         self.assertEqual(fixed.objects, plain.objects)
         self.assertEqual(fixed.pod_services, {})
         self.assertNotIn("WARNING", plain.notes)
@@ -237,7 +239,7 @@ class ObjectsTest(unittest.TestCase):
             )
 
     def test_pods_are_restricted_and_reachable(self) -> None:
-        single, several = Release(SECURE), Release(SEVERAL)
+        single, several = Release(SECURE), Release(UNFIXED)
         for release in (single, several):
             self.assertTrue(release.pod["securityContext"]["runAsNonRoot"])
             self.assertTrue(
@@ -324,10 +326,10 @@ class ObjectsTest(unittest.TestCase):
             ]
             self.assertEqual(
                 {it["metadata"]["name"] for it in objects if it["kind"] != "Own"},
-                expected,
+                expected | {"shop-order-locks-0", "shop-order-locks-1"},
             )
             urls = [
-                f"https://shop-order-locks-{number}.shop-order-locks.apps.svc.cluster.local:8476"
+                f"https://shop-order-locks-{number}.apps.svc.cluster.local:8476"
                 for number in range(2)
             ]
             self.assertIn({"kind": "Own", "endpoint": ",".join(urls)}, objects)

@@ -7,6 +7,7 @@ the Pod Security level `restricted`. No container runs: servers.py tests the ser
 import itertools
 import json
 import os
+import re
 import tempfile
 import unittest
 from contextlib import ExitStack, closing
@@ -216,7 +217,7 @@ class Helm4Test(unittest.TestCase):
         self.execute("helm", "uninstall", "ticketlock", *WAIT)
         self.node.wait_for(lambda pods: not pods)
         self.assertEqual(self.specifications(), {})
-        self.deploy(with_tag(values, "next"))
+        self.deploy(with_tag({**values, "fixedAddresses": False}, "next"))
         installed = self.specifications()
         self.assertEqual(installed["StatefulSet"], upgraded["StatefulSet"])
         self.assertEqual(self.ids("pvc"), claims)
@@ -257,6 +258,46 @@ class Helm4Test(unittest.TestCase):
         self.deploy(with_tag({**POSTGRES, "fixedAddresses": True}, "next"))
         del fixed["ticketlock-1"]
         self.assertEqual(self.addresses(), fixed)
+
+    def check_upgrades_keep_hostnames(self) -> None:
+        """Upgrades in each way that leaves `fixedAddresses` unset, rolls back, and recreates the StatefulSet."""
+
+        def hostnames() -> tuple[dict[str, str], list[str], list[str]]:
+            template = self.get("statefulset/ticketlock")["spec"]["template"]
+            notes = self.execute("helm", "get", "notes", "ticketlock")
+            printed = re.findall(r"TICKETLOCK_ENDPOINT=\S+", notes)
+            return self.addresses(), template["spec"]["containers"][0]["args"], printed
+
+        installed = hostnames()
+        upgrade = ("helm", "upgrade", "ticketlock", CHART)
+        for command in (
+            (*upgrade, "--reuse-values"),
+            ("helm", "rollback", "ticketlock"),
+            upgrade,
+            (*upgrade, "--reset-then-reuse-values"),
+            (*upgrade, "--values=values.json"),
+        ):
+            self.execute(*command)
+            self.assertEqual(hostnames(), installed, command)
+        self.execute("kubectl", "delete", "statefulset/ticketlock")
+        self.apply(PAIR)
+        self.assertEqual(hostnames(), installed)
+
+    def test_a_new_installation_gets_and_keeps_fixed_addresses(self) -> None:
+        self.deploy(PAIR)
+        self.assertLess(self.node.pods().keys(), self.addresses().keys())
+        self.check_upgrades_keep_hostnames()
+
+    def test_an_upgrade_does_not_switch_to_fixed_addresses(self) -> None:
+        self.deploy(PAIR, released_chart)
+        self.check_upgrades_keep_hostnames()
+        self.assertEqual(self.addresses(), {"ticketlock": "None"})
+
+        # After a rollback of the switch, the rolled-back value counts as installed.
+        self.apply({**PAIR, "fixedAddresses": True})
+        self.execute("helm", "rollback", "ticketlock")
+        self.apply(PAIR)
+        self.assertEqual(self.addresses(), {"ticketlock": "None"})
 
     def addresses(self) -> dict[str, str]:
         services = self.get("service")["items"]

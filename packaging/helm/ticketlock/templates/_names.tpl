@@ -32,9 +32,38 @@ labels: {{- merge $labels (last . | default dict) | toYaml | nindent 2 }}
 {{ include "ticketlock.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/*
+Is not empty if each server on a database has its own service. Without a value for `fixedAddresses`, an upgrade keeps the installed
+hostnames, because certificates and clients depend on them.
+*/}}
+{{- define "ticketlock.hasPodServices" -}}
+{{- if not .Values.database.url -}}
+{{- else if kindIs "bool" .Values.fixedAddresses -}}
+  {{- if .Values.fixedAddresses }}true{{ end -}}
+{{- else if not (include "ticketlock.advertisesPodNames" .) -}}
+  true
+{{- end -}}
+{{- end -}}
+
+{{/* Is not empty if an upgrade finds servers whose hostnames resolve to their pods. */}}
+{{- define "ticketlock.advertisesPodNames" -}}
+{{- $name := include "ticketlock.name" . -}}
+{{- $namespace := .Release.Namespace -}}
+{{- $installed := include "ticketlock.installed" . | fromJson -}}
+{{- if $installed -}}
+  {{- $arguments := list -}}
+  {{- range $installed.spec.template.spec.containers }}{{ $arguments = append $arguments .args }}{{ end -}}
+  {{- if contains (printf "$(POD_NAME).%s.%s.svc." $name $namespace) (toJson $arguments) }}true{{ end -}}
+{{- else if .Release.IsUpgrade -}}
+  {{- /* An operator may have deleted only the StatefulSet, to change an immutable field. */ -}}
+  {{- $isHeadless := lookup "v1" "Service" $namespace $name | dig "spec" "clusterIP" "" | eq "None" -}}
+  {{- if and $isHeadless (not (lookup "v1" "Service" $namespace (printf "%s-0" $name))) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Is not empty if clients reach a server through the address of a service, instead of that of its pod. */}}
 {{- define "ticketlock.isBehindService" -}}
-{{- if or (not .Values.database.url) .Values.fixedAddresses }}true{{ end -}}
+{{- if or (not .Values.database.url) (include "ticketlock.hasPodServices" .) }}true{{ end -}}
 {{- end -}}
 
 {{/* The host name of one server. Takes a list of the root context and the name of the pod. */}}
@@ -42,7 +71,7 @@ labels: {{- merge $labels (last . | default dict) | toYaml | nindent 2 }}
 {{- $root := first . -}}
 {{- if not $root.Values.database.url -}}
   {{ include "ticketlock.serviceHost" $root }}
-{{- else if $root.Values.fixedAddresses -}}
+{{- else if include "ticketlock.hasPodServices" $root -}}
   {{ last . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
 {{- else -}}
   {{ last . }}.{{ include "ticketlock.serviceHost" $root }}

@@ -1,5 +1,5 @@
 {{- /* Gives each server on a database an address that outlasts its pod. These services lack the port for monitoring, so no pod is scraped twice. */ -}}
-{{- if and .Values.database.url .Values.fixedAddresses }}
+{{- if include "ticketlock.hasPodServices" . }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" (include "ticketlock.name" $) . }}
 {{- $metadata := include "ticketlock.metadata" (list $ dict) | fromYaml }}
