@@ -585,3 +585,6 @@ impl Store for JournalStore {
         Box::pin(async move { backup.await.map_err(|_| StoreError::Unavailable(aborted.to_owned())) })
     }
 }
+
+#[cfg(test)]
+mod fixed_bytes;
