@@ -19,27 +19,6 @@ use super::types::{ExplainedTicket, HistoryQuery, PastTicket};
 /// tickets would be evicted from the CPU caches before they are freed.
 const PAST_TICKETS_MAX: usize = 128;
 
-/// The features that a server version must support to use a record. A server without them would grant locks
-/// incorrectly, so it must reject the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Features {
-    Basic,
-    /// Freezes and pools.
-    Definitions,
-    /// Holders with several members of a pool.
-    SeveralMembers,
-}
-
-impl Features {
-    pub(super) fn of(extra: &Extra) -> Self {
-        match extra {
-            Extra::PutMembers(..) => Self::SeveralMembers,
-            _ if extra.is_definition() => Self::Definitions,
-            _ => Self::Basic,
-        }
-    }
-}
-
 /// Store-specific metadata that is attached to each record.
 pub(super) trait RecordTag: Clone + Default {
     /// Returns the ticket extras that were committed with the record.
@@ -77,10 +56,6 @@ pub(super) struct ShardRecords<Tag> {
     applied_lock_delays: BTreeMap<Token, Duration>,
     /// The extras that are stored as separate records, keyed by record number.
     extras: BTreeMap<u64, Tagged<StoredExtra, Tag>>,
-    /// The number of freezes and pools in `extras`.
-    definitions: usize,
-    /// The number of `FurtherMembers` records in `extras`.
-    further_members: usize,
     /// The most recently ended tickets, oldest first.
     past: VecDeque<ExplainedTicket>,
     /// When the latest ticket that is missing from `past` ended, as Unix time in seconds.
@@ -143,8 +118,6 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             delays: BTreeMap::new(),
             applied_lock_delays: BTreeMap::new(),
             extras: BTreeMap::new(),
-            definitions: 0,
-            further_members: 0,
             past: VecDeque::new(),
             history_gap: None,
         }
@@ -221,33 +194,8 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             .collect()
     }
 
-    /// Returns the features that a server must support to use all current records.
-    pub(super) fn features(&self) -> Features {
-        if self.further_members > 0 {
-            Features::SeveralMembers
-        } else if self.definitions > 0 {
-            Features::Definitions
-        } else {
-            Features::Basic
-        }
-    }
-
-    /// Returns the field that counts the records which need `features`: `definitions` or `further_members`. These
-    /// counts determine which features a server needs to use the store. Returns `None` for `Features::Basic`.
-    fn counter_of(&mut self, features: Features) -> Option<&mut usize> {
-        match features {
-            Features::Basic => None,
-            Features::Definitions => Some(&mut self.definitions),
-            Features::SeveralMembers => Some(&mut self.further_members),
-        }
-    }
-
     /// Writes or deletes an extra that is stored as a separate record, such as a run, a freeze or a pool.
     pub(super) fn apply_extra(&mut self, record: Extra, tag: Tag) -> Applied<Tag> {
-        if let Some(counter) = self.counter_of(Features::of(&record)) {
-            *counter += 1;
-        }
-
         // Order: a commit applies its extras after its changes, so a run's ticket has already moved to `past`. Copy the
         // run's details there, because the history item can outlive the run record.
         if let Extra::PutRun(run) = &record
@@ -267,11 +215,6 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             (None, Extra::Delete(number)) => self.extras.remove(&number),
             (None, extra) => unreachable!("internal error: cannot store {extra:?} as a separate record"),
         };
-        if let Some(earlier) = &earlier
-            && let Some(counter) = self.counter_of(earlier.record.features())
-        {
-            *counter -= 1;
-        }
 
         match inserted_number {
             Some(number) => Applied::put(RecordKey::Extra(number), earlier),

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{Extra, TokenUnlock};
 
-use super::shard_records::Features;
-
 /// An [`Extra`] that is stored as a separate record.
 ///
 /// `Extra` is ten times as large because of its `Ticket` variant, which is never such a record. With a full job history,
@@ -36,13 +34,6 @@ impl StoredExtra {
             Self::Skip(skip) => Extra::PutSkip(Arc::clone(skip)),
             Self::Unlock(unlock) => Extra::PutUnlock(Arc::clone(unlock)),
             Self::Other(other) => Extra::clone(other),
-        }
-    }
-
-    pub(super) fn features(&self) -> Features {
-        match self {
-            Self::Run(_) | Self::Skip(_) | Self::Unlock(_) => Features::Basic,
-            Self::Other(other) => Features::of(other),
         }
     }
 }

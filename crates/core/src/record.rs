@@ -122,13 +122,6 @@ impl Extra {
             Self::Ticket(_) | Self::Delete(_) => None,
         }
     }
-
-    /// Returns true for a freeze or a pool. A server that does not support these records would grant locks that it must
-    /// not.
-    #[must_use]
-    pub fn is_definition(&self) -> bool {
-        matches!(self, Self::PutFreeze(..) | Self::PutPool(..))
-    }
 }
 
 /// The data that a store persists for a shard in addition to its [`Records`].

@@ -74,7 +74,7 @@ pub struct VerifyArgs {
     #[arg(long, default_value = "verify/")]
     pub prefix: String,
     /// Also check freezes, pools and promotions under the prefix. Requires the permissions for these actions, or
-    /// running as the server's OS user on its host. Failover to older server versions is not possible during the test.
+    /// running as the server's OS user on its host.
     #[arg(long)]
     pub as_operator: bool,
     /// Output format.

@@ -12,15 +12,14 @@ use super::live_records::LiveRecords;
 use super::partition::AssignmentVersion;
 use super::record_format::{TicketNotes, Unreadable};
 use super::rollback::UNKNOWN_LEASES_PAUSE;
-use crate::store::shard_records::Features;
 use crate::system::clock::unix_time;
 use crate::system::random::IdSource;
 
 /// A parsed and validated backup.
 #[doc(hidden)]
 pub struct Backup<'a> {
-    /// The partition that was backed up, or an empty string for an unpartitioned store. `None` if the backup is from a
-    /// version that did not record the partition.
+    /// The partition that was backed up, or an empty string for an unpartitioned store. `None` if the backup does not
+    /// record its partition.
     pub partition: Option<String>,
     /// The restored store only issues fencing tokens greater than this number. The caller may raise it.
     pub tokens_above: u64,
@@ -107,7 +106,7 @@ impl<'a> Backup<'a> {
             is_restore_pause: true,
         };
         let mut entry = Vec::new();
-        header.encode_current("", Features::Basic, state, &changes, &mut entry);
+        header.encode_with("", state, &changes, &mut entry);
         entry
     }
 }

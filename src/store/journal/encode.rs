@@ -22,7 +22,7 @@ use super::record_format::{
     HOLDER_STATES, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change,
     period_to_wire,
 };
-use crate::store::shard_records::{Features, RecordChange, extra_records, take_ticket_extras};
+use crate::store::shard_records::{RecordChange, extra_records, take_ticket_extras};
 
 /// A commit's changes, along with their encoding. The committing shard encodes them, to keep that work off the writer.
 pub(super) struct EncodedChanges {
@@ -103,9 +103,8 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
 
     fields.with_length(|it| {
         it.number(1, shard);
-        if Features::of(extra) == Features::Basic {
-            // Add a no-op change, so that earlier versions skip this extra. They reject extras that are written without
-            // it.
+        if !matches!(extra, Extra::PutFreeze(..) | Extra::PutPool(..) | Extra::PutMembers(..)) {
+            // The format gives a no-op `kind` to the records that a reader may skip.
             write_change(it, &Change::DeleteEnd(0));
         }
         match extra {

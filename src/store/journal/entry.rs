@@ -6,24 +6,17 @@ use prost::Message;
 use ticketlock_core::record::ActivePeriod;
 use ticketlock_core::sharding::ShardCount;
 
-use crate::store::shard_records::Features;
 use crate::system::clock::unix_seconds;
 use crate::system::random::IdSource;
 
 use super::record_format::{Unreadable, period_from_wire, period_to_wire};
 
-/// The base format version of new entries. A server rejects entries with a newer `format` than it supports, so increase
-/// this only if earlier versions must not read an entry. Adding an optional field does not require it.
-pub(super) const FORMAT: u32 = 1;
-/// The format of a partition's entries. It locks out versions without partition support, which would grant keys that
-/// belong to other partitions.
-const PARTITION_FORMAT: u32 = 2;
-/// The format used while the journal contains a freeze or a pool, so that a standby that does not support them never
-/// takes over.
-const DEFINITION_FORMAT: u32 = 3;
-/// The format used while a holder has several members of a pool. Like `DEFINITION_FORMAT`, it locks out earlier
-/// versions.
-const MEMBERS_FORMAT: u32 = 4;
+/// The format version of new entries. Formats 1 to 3 are subsets of it: 2 adds partitions, 3 freezes and pools, and 4
+/// holders with several members of a pool.
+///
+/// A server rejects a higher format, so increase this only if a server that ignores the new data would grant locks that
+/// it must not. Adding an optional field does not require it. The next free number is 6.
+const FORMAT: u32 = 4;
 /// The format of an [`UnsyncedMarker`]. Never used for entries.
 const MARKER_FORMAT: u32 = 5;
 /// The size of the checksum at the end of an entry.
@@ -125,8 +118,7 @@ struct WireHeader {
     unix_seconds: u64,
     #[prost(string, tag = "13")]
     partition: String,
-    /// Only set in backups. A backup names its partition here and must not use `PARTITION_FORMAT`, which earlier
-    /// versions would reject.
+    /// Only set in backups, which name their partition here instead of in `partition`.
     #[prost(message, optional, tag = "14")]
     origin: Option<BackupOrigin>,
     /// The digest of the writer's access file. Only set in some entries of a shared journal. Tag 15 is reserved for
@@ -152,8 +144,8 @@ impl WireHeader {
     }
 }
 
-/// A marker which records that the store may have acknowledged entries before their fsync. Earlier versions read it as
-/// the header of the newest entry, and reject its format.
+/// A marker which records that the store may have acknowledged entries before their fsync. It is stored in the place of
+/// the newest entry, so a reader that does not know the marker rejects its format.
 #[derive(Clone, PartialEq, Message)]
 pub(in crate::store) struct UnsyncedMarker {
     #[prost(uint32, tag = "1")]
@@ -217,34 +209,15 @@ impl EntryHeader {
         header.store_id.try_into().ok()
     }
 
-    /// Replaces the contents of `entry` with an encoded entry that has this header and `changes`.
+    /// Like [`encode_with`](Self::encode_with), for an entry without a partition or optional fields.
     pub(super) fn encode(&self, changes: &[u8], entry: &mut Vec<u8>) {
-        self.encode_for("", changes, entry);
+        self.encode_with("", WriterState::default(), changes, entry);
     }
 
-    /// Like [`encode`](Self::encode), but if `partition` is not empty, only that partition's servers can take over
-    /// after this entry.
-    pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
-        self.to_wire(format_for_partition(partition), partition)
-            .write(changes, entry);
-    }
-
-    /// Like [`encode_for`](Self::encode_for), but also writes `state`, and uses a newer format if `features` requires
-    /// it.
-    pub(super) fn encode_current(
-        &self,
-        partition: &str,
-        features: Features,
-        state: WriterState,
-        changes: &[u8],
-        entry: &mut Vec<u8>,
-    ) {
-        let format = match features {
-            Features::Basic => format_for_partition(partition),
-            Features::Definitions => DEFINITION_FORMAT,
-            Features::SeveralMembers => MEMBERS_FORMAT,
-        };
-        let mut header = self.to_wire(format, partition);
+    /// Replaces the contents of `entry` with an encoded entry that has this header, `state` and `changes`. If
+    /// `partition` is not empty, only that partition's servers can take over after this entry.
+    pub(super) fn encode_with(&self, partition: &str, state: WriterState, changes: &[u8], entry: &mut Vec<u8>) {
+        let mut header = self.to_wire(partition);
         header.access_digest = state.access_digest;
         header.pause_end = state.pause_end.map(|end| period_to_wire(ActivePeriod(end)));
         header.is_restore_pause = state.is_restore_pause;
@@ -253,19 +226,19 @@ impl EntryHeader {
 
     pub(super) fn encode_backup(&self, origin: BackupOrigin, changes: &[u8]) -> Vec<u8> {
         let mut backup = Vec::new();
-        let mut header = self.to_wire(FORMAT, "");
+        let mut header = self.to_wire("");
         header.origin = Some(origin);
         header.write(changes, &mut backup);
         backup
     }
 
-    fn to_wire(&self, format: u32, partition: &str) -> WireHeader {
+    fn to_wire(&self, partition: &str) -> WireHeader {
         WireHeader {
             origin: None,
             access_digest: None,
             pause_end: None,
             is_restore_pause: false,
-            format,
+            format: FORMAT,
             partition: partition.to_owned(),
             number: self.id.number,
             writer: self.id.writer.to_vec(),
@@ -281,7 +254,7 @@ impl EntryHeader {
         }
     }
 
-    /// Returns the digest of the writer's access file from an entry's header. Earlier versions do not write it.
+    /// Returns the digest of the writer's access file from an entry's header, if it has one.
     pub(in crate::store) fn access_digest_in(entry: &[u8]) -> Option<u64> {
         WireHeader::decode_length_delimited(entry).ok()?.access_digest
     }
@@ -327,11 +300,9 @@ impl EntryHeader {
     /// Validates a header, and returns it with the name of its partition.
     fn from_wire(header: WireHeader) -> Result<(Self, String), Unreadable> {
         let found = header.format;
-        if found > format_for_partition(&header.partition) && found != DEFINITION_FORMAT && found != MEMBERS_FORMAT {
-            let problem = format!(
-                "the data uses format {found}, but this version only supports format {FORMAT} and its extensions for \
-                 partitions, freezes and pools"
-            );
+        if found > FORMAT {
+            let problem =
+                format!("the data uses format {found}, but this version only supports formats up to {FORMAT}");
             return Err(Unreadable::newer(problem));
         }
 
@@ -360,7 +331,7 @@ impl EntryHeader {
     }
 }
 
-/// Returns a copy of a backup which records that grants were paused for another `left`. Earlier versions ignore that.
+/// Returns a copy of a backup which records that grants were paused for another `left`.
 pub(crate) fn backup_with_pause(backup: &[u8], left: Duration) -> Result<Vec<u8>, Unreadable> {
     let mut changes = verify_checksum(backup)?;
     let mut header = WireHeader::decode_length_delimited(&mut changes).map_err(Unreadable::new)?;
@@ -370,14 +341,10 @@ pub(crate) fn backup_with_pause(backup: &[u8], left: Duration) -> Result<Vec<u8>
     Ok(copy)
 }
 
-/// Returns the store that a backup was taken from, or `None` if it was made by a version that did not record it.
+/// Returns the store that a backup was taken from, or `None` if the backup does not record it.
 pub(super) fn origin_of(backup: &[u8]) -> Result<Option<BackupOrigin>, Unreadable> {
     let header = WireHeader::decode_length_delimited(backup).map_err(Unreadable::new)?;
     Ok(header.origin)
-}
-
-fn format_for_partition(partition: &str) -> u32 {
-    if partition.is_empty() { FORMAT } else { PARTITION_FORMAT }
 }
 
 /// Verifies the checksum of a complete entry, and returns its header and its encoded changes.

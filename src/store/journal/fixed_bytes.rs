@@ -23,7 +23,7 @@ use super::encode::encode_record;
 use super::entry::{EntryHeader, EntryId, StoreIdentity, UnsyncedMarker, WriterState, check_entry};
 use super::job_list::JobList;
 use super::record_format::{TicketNotes, decode_change};
-use crate::store::shard_records::{Features, RecordChange};
+use crate::store::shard_records::RecordChange;
 
 const SHARD: u32 = 5;
 const UNIX_SECONDS: u64 = 1_800_000_000;
@@ -488,7 +488,7 @@ fn the_marker_of_background_fsync() {
 }
 
 #[test]
-fn entries() {
+fn entries_of_each_format() {
     let header = EntryHeader {
         id: EntryId {
             number: 9,
@@ -515,20 +515,21 @@ fn entries() {
     restored.is_restore_pause = true;
 
     let changes = fixed("mark");
-    for (name, partition, features, state) in [
-        ("entry-format-1", "", Features::Basic, state),
-        ("entry-format-2", "orders", Features::Basic, state),
-        ("entry-format-3", "", Features::Definitions, state),
-        ("entry-format-4", "orders", Features::SeveralMembers, state),
-        ("entry-after-restore", "", Features::SeveralMembers, restored),
+    for (name, partition, state) in [
+        ("entry-format-4", "orders", state),
+        ("entry-after-restore", "", restored),
     ] {
         let mut written = Vec::new();
-        header.encode_current(partition, features, state, &changes, &mut written);
+        header.encode_with(partition, state, &changes, &mut written);
         check_written(name, &written);
+    }
+
+    for format in 1..=4 {
+        let entry = fixed(&format!("entry-format-{format}"));
         assert_eq!(
-            check_entry(&written),
+            check_entry(&entry),
             Ok((header.clone(), changes.as_slice())),
-            "{name}"
+            "{format}"
         );
     }
 }

@@ -1,5 +1,4 @@
-//! The journal record that stores when monitoring began for each monitored job. It does not belong to a shard, and
-//! earlier versions skip it.
+//! The journal record that stores when monitoring began for each monitored job. It does not belong to a shard.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 //! the live records, compaction copies records from the oldest entries into each new entry, so that the old entries can
 //! be deleted.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::encode::{EncodedChanges, encode_change, encode_record};
 use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
 use super::record_format::{TicketNotes, period_to_wire};
-use crate::store::shard_records::{Applied, Features, RecordChange, RecordKey, RecordTag, ShardRecords};
+use crate::store::shard_records::{Applied, RecordChange, RecordKey, RecordTag, ShardRecords};
 use crate::store::types::{ExplainedTicket, HistoryQuery};
 
 /// Compaction starts when the journal exceeds twice the size of the live records by this many bytes.
@@ -65,8 +65,6 @@ pub(super) struct LiveRecords {
     unix_seconds: u64,
     /// The active time of the current entry in milliseconds.
     active_time: u64,
-    /// For each feature level above `Basic`, the number of the latest entry that requires it.
-    last_entries: BTreeMap<Features, u64>,
     /// The timestamp of the first loaded entry, if the history before that entry is missing.
     history_start: Option<u64>,
     /// The latest `pause_end` in the headers of the loaded entries.
@@ -94,7 +92,6 @@ impl LiveRecords {
             live_bytes: 0,
             unix_seconds: 0,
             active_time: 0,
-            last_entries: BTreeMap::new(),
             history_start: None,
             pause_end: None,
             is_restore_pause: false,
@@ -247,13 +244,7 @@ impl LiveRecords {
         let location = Location { entry, bytes, notes };
         let Applied { written, earlier } = match change {
             RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
-            RecordChange::Extra(extra) => {
-                let features = Features::of(&extra);
-                if features > Features::Basic {
-                    self.last_entries.insert(features, entry);
-                }
-                records.apply_extra(extra, location)
-            }
+            RecordChange::Extra(extra) => records.apply_extra(extra, location),
         };
 
         if let Some(earlier) = earlier {
@@ -265,8 +256,8 @@ impl LiveRecords {
         }
     }
 
-    /// Copies live records from the oldest entries into the current entry if the journal is too large or has entries in
-    /// an obsolete format. Does nothing while a [`Snapshot`] exists.
+    /// Copies live records from the oldest entries into the current entry if the journal is too large. Does nothing
+    /// while a [`Snapshot`] exists.
     ///
     /// Bound: the work is proportional to the size of the entry so far, so that no entry takes much longer than others.
     pub(super) fn compact(&mut self, entry: &mut Vec<u8>) {
@@ -275,22 +266,9 @@ impl LiveRecords {
             return;
         }
 
-        // Holders of several pool members come and go, so their obsolete format triggers compaction only when the
-        // current entry is otherwise empty.
-        let replaced = if entry.is_empty() {
-            Features::SeveralMembers
-        } else {
-            Features::Definitions
-        };
-        let work_min = if self.has_obsolete_format(replaced) {
-            4 * REWRITE_BYTES_MIN
-        } else {
-            REWRITE_BYTES_MIN
-        };
-        let work_max = work_min.max(2 * entry.len() as u64);
-
+        let work_max = REWRITE_BYTES_MIN.max(2 * entry.len() as u64);
         let mut work = 0;
-        while work < work_max && self.entries.len() > 1 && self.needs_compaction(replaced) {
+        while work < work_max && self.entries.len() > 1 && self.needs_compaction() {
             let Some(oldest) = self.entries.front_mut() else { return };
             let Some((shard, key)) = oldest.records.pop() else {
                 self.journal_bytes -= oldest.bytes;
@@ -319,9 +297,8 @@ impl LiveRecords {
         }
     }
 
-    fn needs_compaction(&self, replaced: Features) -> bool {
-        let is_too_large = self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes) + GARBAGE_BYTES_MAX;
-        is_too_large || self.has_obsolete_format(replaced)
+    fn needs_compaction(&self) -> bool {
+        self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes) + GARBAGE_BYTES_MAX
     }
 
     /// Discards the current entry, which must be empty.
@@ -329,14 +306,9 @@ impl LiveRecords {
         self.entries.pop_back();
     }
 
-    /// Completes the current entry, whose total size is now known. Also tracks whether the entry requires features
-    /// above `Basic`, because earlier versions cannot read the journal as long as such an entry is needed.
+    /// Completes the current entry, whose total size is now known.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
-        let features = self.features();
         if let Some(entry) = self.entries.back_mut() {
-            if features > Features::Basic {
-                self.last_entries.insert(features, entry.number);
-            }
             entry.bytes = bytes as u64;
             self.journal_bytes += entry.bytes;
         }
@@ -431,22 +403,6 @@ impl LiveRecords {
             let is_copy = move |extra: &Extra| shard > 0 && matches!(extra, Extra::PutFreeze(..));
             records.extras().filter(move |extra| !is_copy(extra))
         })
-    }
-
-    /// Returns the feature level that a server must support to use the live records.
-    pub(super) fn features(&self) -> Features {
-        if self.last_entries.is_empty() {
-            return Features::Basic;
-        }
-        let of_shards = self.shards.iter().map(ShardRecords::features);
-        of_shards.max().unwrap_or(Features::Basic)
-    }
-
-    /// Returns true if the journal still needs an entry whose format is newer than the live records require, which
-    /// needlessly locks out earlier versions. Only considers feature levels up to `highest`.
-    pub(super) fn has_obsolete_format(&self, highest: Features) -> bool {
-        let mut earlier = self.last_entries.iter();
-        earlier.any(|(&features, &number)| features <= highest && number >= self.low() && features > self.features())
     }
 
     /// Returns the notes of each ticket of a shard.

@@ -18,7 +18,7 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::lookup::LOOKUP_TIMEOUT;
 
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId, StoreIdentity, check_entry};
+use super::entry::{EntryHeader, EntryId, StoreIdentity, WriterState, check_entry};
 use super::record_format::Unreadable;
 use crate::store::types::BoxFuture;
 use crate::system::clock::Clock;
@@ -360,8 +360,12 @@ impl AssignmentVersion {
         };
 
         let mut entry = Vec::new();
-        self.header
-            .encode_for(ASSIGNMENT_MARK, &wire.encode_to_vec(), &mut entry);
+        self.header.encode_with(
+            ASSIGNMENT_MARK,
+            WriterState::default(),
+            &wire.encode_to_vec(),
+            &mut entry,
+        );
         entry
     }
 

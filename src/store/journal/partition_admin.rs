@@ -15,12 +15,11 @@ use ticketlock_core::record::Extra;
 use super::backup::Backup;
 use super::counters::{after_takeover, number_at};
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId, verify_checksum};
+use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
 use super::live_records::LiveRecords;
 use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, OtherJournals, Partition, VersionId};
 use super::replay::load_records;
 use super::writer::FAILOVER_TIMEOUT;
-use crate::store::shard_records::Features;
 use crate::store::types::BoxFuture;
 use crate::system::clock::{Clock, unix_time};
 use crate::system::random::IdSource;
@@ -227,7 +226,7 @@ impl<J: Journals> Database<J> {
     pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
         let (header, state, changes) = EntryHeader::decode_with_state(verify_checksum(first_entry)?)?;
         let mut entry = Vec::new();
-        header.encode_current(self.0.partition(), Features::Basic, state, changes, &mut entry);
+        header.encode_with(self.0.partition(), state, changes, &mut entry);
         let is_created = self.0.create(self.0.partition(), &entry).await?;
         if is_created { Ok(()) } else { Err(store_exists()) }
     }
@@ -413,7 +412,7 @@ impl<D: JournalDriver> IdleJournal<D> {
         };
         fence.is_shutdown = true;
         let mut entry = Vec::new();
-        fence.encode_for(partition, &[], &mut entry);
+        fence.encode_with(partition, WriterState::default(), &[], &mut entry);
         self.driver.append(fence.id, &entry, self.newest.id).await?;
         let mark = self.records.highest_mark();
         let now = number_at(unix_time());

@@ -2,7 +2,7 @@
 //!
 //! The server is unavailable during a replay, so up to three threads share the work. The caller's thread reads the next
 //! page of entries, a second one decodes the current page, and a third applies the decoded changes. Changes are applied
-//! in journal order, even across shards, because the shards share the compaction order and the feature levels.
+//! in journal order, even across shards, because the shards share the compaction order.
 
 use std::sync::Arc;
 

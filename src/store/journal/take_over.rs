@@ -13,7 +13,7 @@ use ticketlock_input::without_secrets;
 
 use super::counters::{after_takeover, number_at, shard_offset};
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId};
+use super::entry::{EntryHeader, EntryId, WriterState};
 use super::fork::describe_fork;
 use super::inbox::WriterRequest;
 use super::live_records::LiveRecords;
@@ -337,8 +337,9 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Appends an entry without changes. Returns its size.
     async fn append_empty(&mut self, after: EntryId) -> Result<usize, DriverError> {
         let mut entry = Vec::new();
+        let partition = partition_name(self.partition.as_ref());
         self.newest
-            .encode_for(partition_name(self.partition.as_ref()), &[], &mut entry);
+            .encode_with(partition, WriterState::default(), &[], &mut entry);
 
         let started = self.clock.now();
         loop {

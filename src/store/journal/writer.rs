@@ -18,7 +18,6 @@ use super::inbox::{HistoryReply, Inbox, WriterRequest};
 use super::live_records::LiveRecords;
 use super::partition::Partition;
 use super::rollback::{Rollbacks, log_holders};
-use crate::store::shard_records::Features;
 use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError, WakeFn};
 use crate::sync::{Ordering, oneshot, thread};
 use crate::system::clock::Clock;
@@ -449,12 +448,11 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
 
         // This store is not shared, so no standby is watching for entries. An entry without changes is needed only to
-        // force an fsync, or to compact away entries that have an obsolete format.
+        // force an fsync.
         self.driver.set_active_time(active_time);
         if !self.is_synced && !self.driver.sync_in_background() {
             self.needs_sync = true;
         }
-        self.needs_sync |= self.live.has_obsolete_format(Features::SeveralMembers);
     }
 
     /// Adds the list of monitored jobs to the current entry if the configured list differs from the stored one.
@@ -478,7 +476,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             pause_end,
             is_restore_pause: pause_end.is_some() && self.inbox.is_restore_pause.load(Ordering::SeqCst),
         };
-        header.encode_current(partition, self.live.features(), state, &self.changes, &mut self.entry);
+        header.encode_with(partition, state, &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
     }
@@ -628,7 +626,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             next.id.number += 1;
             let partition = partition_name(self.partition.as_ref());
             let state = WriterState::default();
-            next.encode_current(partition, self.live.features(), state, &[], &mut self.entry);
+            next.encode_with(partition, state, &[], &mut self.entry);
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());

@@ -162,7 +162,7 @@ fn random_journal(rng: &mut Rng) -> (Journal, LiveRecords) {
             is_restore_pause: false,
         };
         let mut entry = Vec::new();
-        header.encode_current("", live.features(), state, &changes, &mut entry);
+        header.encode_with("", state, &changes, &mut entry);
         live.finish_entry(entry.len());
         entries.push(entry);
     }
