@@ -241,9 +241,9 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
 
     if backup.partition.is_none() {
         print_message(
-            "warning: this backup is from an older version and records neither its partition nor the prefix \
-             assignment. Check the partition and the assignment with `ticketlock partitions`, and do not let clients \
-             connect until you have moved the prefixes to their partitions",
+            "warning: this backup records neither its partition nor the prefix assignment. Check the partition and \
+             the assignment with `ticketlock partitions`, and do not let clients connect until you have moved the \
+             prefixes to their partitions",
         );
     }
 
@@ -312,7 +312,7 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         let all = json!({
-            "store_id": id, "shards": shards, "entries": entries, "commits": entries, "highest_number": highest_number,
+            "store_id": id, "shards": shards, "entries": entries, "highest_number": highest_number,
             "holders": holders, "waiters": waiters, "remembered_ends": ends, "pending_outcomes": outcomes,
         });
         print_json(&all)?;

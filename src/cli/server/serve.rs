@@ -630,7 +630,7 @@ fn ready_line(grpc: &[TcpListener], http: Option<&TcpListener>) -> std::io::Resu
     for listener in grpc {
         grpc_addresses.push(listener.local_addr()?.to_string());
     }
-    // Released programs parse this whole line. Do not reword it.
+    // Scripts parse this whole line. Do not reword it.
     let mut line = format!("listening grpc={}", grpc_addresses.join(","));
     if let Some(listener) = http {
         line += &format!(" http={}", listener.local_addr()?);

@@ -28,7 +28,7 @@ use ticketlock_input::lookup::KnownStore;
 use crate::store::SharedCredentials;
 use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
-    Journals, Partition, StoreIdentity, first_entry,
+    Journals, StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
 use crate::sync::{Handle, Mutex};
@@ -79,7 +79,7 @@ pub async fn open_with(
     let driver = EtcdDriver::of(url, &credentials, None, None)?;
     let durability = driver.check_cluster().await?;
     let database = Database(EtcdJournals::new(url, credentials, &driver));
-    let partition = Some(database.partition_for_server(ids).await?);
+    let partition = database.partition_for_server(ids).await?;
 
     driver
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
@@ -92,24 +92,14 @@ pub async fn open_with(
     // its own runtime.
     *driver.client.lock() = None;
     let properties = ("etcd", durability);
-    let mut store = JournalStore::start_partition(partition, driver, properties, address, shards, clock, ids).await?;
+    let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     let Database(prefixes) = database;
     store.login_probe = Some(prefixes.login_probe()?);
     store.credential_check = Some(prefixes.into_credential_check()?);
     Ok(store)
 }
 
-/// Returns the partition that the URL names, through which the cluster's partition assignment can be read and changed.
-pub fn partition(url: &str) -> Result<Partition, DriverError> {
-    database(url)?.partition()
-}
-
-/// Creates a journal that starts with `first_entry`. Fails if the journal already exists.
-pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
-    database(url)?.create(first_entry).await
-}
-
-#[doc(hidden)]
+/// Returns the journals at `url`, for restores and for the partition assignment.
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
     let credentials = SharedCredentials::default();
     let driver = EtcdDriver::of(url, &credentials, None, None)?;

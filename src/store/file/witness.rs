@@ -22,7 +22,7 @@ const MEMORY_FILE_SYSTEMS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 /// The size of an encoded `EntryId`: the writer ID and the entry number.
 const ID_BYTES: usize = 24;
 const BOOT_ID_BYTES: usize = 36;
-/// The size of a witness file. A witness from version 0.4 lacks the boot ID, so it is never trusted.
+/// The size of a witness file. A shorter one lacks the boot ID, so it is never trusted.
 const WITNESS_BYTES: usize = ID_BYTES + BOOT_ID_BYTES;
 
 pub(super) struct Witness {

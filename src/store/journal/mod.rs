@@ -207,23 +207,10 @@ impl JournalStore {
         })
     }
 
-    /// Starts the writer for a journal that is shared with other servers. `properties` is the store's name and its
-    /// durability description.
-    pub async fn start_shared(
-        driver: impl JournalDriver,
-        properties: (&'static str, &'static str),
-        address: String,
-        shards: ShardCount,
-        clock: Clock,
-        ids: &IdSource,
-    ) -> Result<Self, DriverError> {
-        Self::start_partition(None, driver, properties, address, shards, clock, ids).await
-    }
-
-    /// Like [`start_shared`](Self::start_shared), but if `partition` has a non-empty name, the journal only contains
-    /// that partition's keys.
-    pub(super) async fn start_partition(
-        partition: Option<Partition>,
+    /// Starts the writer for a journal that is shared with other servers. If `partition` has a non-empty name, the
+    /// journal only contains that partition's keys.
+    pub(super) async fn start_shared(
+        partition: Partition,
         driver: impl JournalDriver,
         (name, durability): (&'static str, &'static str),
         address: String,
@@ -238,7 +225,7 @@ impl JournalStore {
             unix_seconds,
             has_thread: true,
         };
-        let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
+        let store = Self::start_in(Some(Arc::new(partition)), driver, options, clock, ids.clone()).await?;
 
         let recorded = store.identity.shards;
         if recorded != shards {

@@ -223,7 +223,7 @@ impl<J: Journals> Database<J> {
     }
 
     /// Creates the journal that the URL names, tagged so that only servers of that partition can use it.
-    pub(in crate::store) async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
+    async fn create(&self, first_entry: &[u8]) -> Result<(), DriverError> {
         let (header, state, changes) = EntryHeader::decode_with_state(verify_checksum(first_entry)?)?;
         let mut entry = Vec::new();
         header.encode_with(self.0.partition(), state, changes, &mut entry);

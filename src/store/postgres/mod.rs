@@ -19,7 +19,7 @@ use tokio_postgres::{SimpleQueryMessage, Statement};
 
 use crate::store::journal::{
     Database, DriverError, EntryHeader, EntryId, ForkCheck, JournalContent, JournalDriver, JournalStore, Journals,
-    Partition, StoreIdentity, first_entry,
+    StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
 use crate::store::{Role, SharedCredentials, Store as _};
@@ -92,8 +92,7 @@ pub async fn open_with(
     let mut observer = new_driver()?;
     observer.maintenance = driver.maintenance();
     let properties = ("postgres", observer.durability().await?);
-    let mut store =
-        JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
+    let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     store.has_transaction_pooler = Arc::clone(&observer.has_transaction_pooler);
     Handle::current().spawn(observer.monitor(Arc::downgrade(&store.durability), store.fork_check(), clock));
     store.credential_check = Some(new_driver()?.database.into_credential_check());
@@ -105,17 +104,7 @@ pub async fn open_with(
     Ok(store)
 }
 
-/// Returns a handle to the database's partition assignment, for the partition named in the URL.
-pub fn partition(url: &str) -> Result<Partition, DriverError> {
-    database(url)?.partition()
-}
-
-/// Creates a journal that starts with `first_entry`, in a database that does not have one yet.
-pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
-    database(url)?.create(first_entry).await
-}
-
-#[doc(hidden)]
+/// Returns the journals at `url`, for restores and for the partition assignment.
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
     Ok(Database(Tables::new(url, SharedCredentials::default())?))
 }
