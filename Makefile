@@ -75,6 +75,8 @@
 #   bench-throughput Prints uncontended throughput and latency for each store, Redis and etcd. ARGUMENTS=--help lists the options.
 #   bench-waiting    Runs the part of `bench` in which 16 workers contend for one lock. ARGUMENTS=--help lists the options.
 #   bench-clients    Compares the client libraries with Redis locks, and load-tests them. ARGUMENTS=--help lists the options.
+#   bench-failover   Measures the outage that each client sees in a failover. BASELINE=BINARY adds another server to compare with.
+#                    ARGUMENTS=--help lists the options.
 #
 # If system packages are missing, a target lists them and exits. As root, set INSTALL_PACKAGES=1 to have it install them.
 
@@ -95,7 +97,8 @@ SUITES = $(addprefix test-,integration quick slow long chart pipelines conversio
 .PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects \
-  server-programs test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients
+  server-programs test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients \
+  bench-failover
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -309,3 +312,10 @@ bench-clients:
 	tools/benches/clients/go/build.sh "$(TARGET)"/benches/go
 	tools/benches/clients/java/build.sh "$(TARGET)"/benches/java
 	$(ISOLATED) "$(TARGET)"/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)
+
+bench-failover:
+	scripts/prepare.sh test
+	cargo build --locked --workspace --example rust_work_agent
+	cargo build --profile dist --locked --features jemalloc -p ticketlock
+	$(ISOLATED) PYTHONPATH=tools/benches:tests/python "$(TARGET)"/venv/bin/python -B -m failover \
+	  $(BASELINE) "$(TARGET)"/dist/ticketlock $(ARGUMENTS)
