@@ -64,7 +64,7 @@ pub fn the_system_has_authorities_and_a_proxy(language: Language) {
     let proxy_url = format!("http://{}", proxy.local_addr().expect("an address"));
     let mut command = language.agent(&server.endpoint);
     command.envs(["http_proxy", "https_proxy", "HTTPS_PROXY", "grpc_proxy"].map(|name| (name, &proxy_url)));
-    for name in ["no_proxy", "NO_PROXY", "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"] {
+    for name in ["no_proxy", "NO_PROXY"] {
         command.env_remove(name);
     }
     let mut agent = Agent::spawn(language, command.env("SSL_CERT_FILE", files.path("cert")));
@@ -141,16 +141,6 @@ fn token_cases(files: &CredentialFiles) -> Vec<SettingCase> {
     for (number, (text, expected)) in texts.into_iter().enumerate() {
         cases.push(("token_file", files.write(&format!("token{number}"), &text), expected));
         cases.push(("token", text, expected));
-    }
-    for (name, to_bytes) in [
-        ("little", u16::to_le_bytes as fn(u16) -> [u8; 2]),
-        ("big", u16::to_be_bytes),
-    ] {
-        let bytes: Vec<u8> = format!("\u{feff}{token}\r\n")
-            .encode_utf16()
-            .flat_map(to_bytes)
-            .collect();
-        cases.push(("token_file", files.write(name, bytes), "unlocked"));
     }
     cases
 }

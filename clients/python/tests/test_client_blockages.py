@@ -310,9 +310,9 @@ class FileTest(BlockageTest):
     def slow_down_reads(self) -> None:
         read_text = pathlib.Path.read_text
 
-        def read_slowly(*arguments: object) -> str:
+        def read_slowly(*arguments: object, **options: object) -> str:
             pause(0.3)
-            return read_text(*arguments)
+            return read_text(*arguments, **options)
 
         self.enterContext(mock.patch.object(pathlib.Path, "read_text", read_slowly))
 

@@ -84,6 +84,17 @@ class ConnectionTest(TestCase):
         token.write_text(tokens[1])
         wait_for("the new token", lambda: identity() == "second")
 
+    def test_a_token_file_that_becomes_unusable_leaves_the_previous_token(self) -> None:
+        access, token = self.folder / "access", self.folder / "token"
+        access.write_text('[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n')
+        text = self.command("new-token", "ann", "--access", access)
+        server = self.enterContext(Server("--access", access))
+        for content in (b"", text.encode("utf-16")):
+            token.write_text(text)
+            with ticketlock.Client(server.grpc, token_file=token) as client:
+                token.write_bytes(content)
+                self.assertTrue(client.lock("k").release())
+
     def test_the_next_address_of_a_name_follows_a_server_that_hangs(self) -> None:
         hanging, working = self.enterContext(Server()), self.enterContext(Server())
         hanging.process.send_signal(signal.SIGSTOP)

@@ -4,6 +4,8 @@
 import { readFileSync, statSync } from "node:fs";
 import { homedir, userInfo } from "node:os";
 
+import { NOT_UTF8 } from "./files.js";
+
 const ENDPOINT = "http://127.0.0.1:8476";
 const SAME_SERVER = /^(http:\/\/)?(127\.0\.0\.1|localhost):8476\/?$/;
 const ASSIGNMENT =
@@ -41,7 +43,11 @@ function describeUnusedServer(): string | undefined {
   for (const directory of CONFIG_DIRECTORIES) {
     try {
       const file = `${directory()}/client.env`;
-      if (namesOtherServer(file)) {
+      const text = readSmallFile(file);
+      if (text.includes("\0")) {
+        return `${file} may point to another server, but is ${NOT_UTF8}`;
+      }
+      if (namesOtherServer(text)) {
         return `${file} points to another server; load that file into the environment`;
       }
     } catch {
@@ -51,14 +57,16 @@ function describeUnusedServer(): string | undefined {
   return undefined;
 }
 
-function namesOtherServer(file: string): boolean {
+function readSmallFile(file: string): string {
   const status = statSync(file);
   // Opening a named pipe would block.
   if (!status.isFile() || status.size > FILE_BYTES_MAX) {
-    return false;
+    return "";
   }
-  // Strip NUL bytes, so that a UTF-16 file matches too.
-  const text = readFileSync(file, "latin1").replaceAll("\0", "");
+  return readFileSync(file, "utf8");
+}
+
+function namesOtherServer(text: string): boolean {
   const assignments = [...text.matchAll(ASSIGNMENT)];
   return assignments.some(([, value = ""]) => !SAME_SERVER.test(value));
 }

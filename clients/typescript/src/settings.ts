@@ -1,5 +1,5 @@
-// Reads a client's endpoints and credentials from its arguments and the environment. Errors about credentials name the setting but never
-// its value, not even a path, because users sometimes pass the secret itself instead of its path.
+// Reads a client's endpoints and credentials from its arguments and the environment. Errors about credentials name the setting, but never
+// a secret.
 
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
@@ -7,6 +7,7 @@ import { resolve } from "node:path";
 import * as tls from "node:tls";
 
 import { fallbackEndpoint } from "./fallback.js";
+import { readPem, readText } from "./files.js";
 
 /** The version is hard-coded because a bundle has no package.json. A test checks that the two match. */
 export const USER_AGENT = "ticketlock-typescript/0.12.0";
@@ -19,6 +20,10 @@ const SYSTEM_FILES = [
   "/etc/ssl/cert.pem",
 ];
 
+/**
+ * Save credential files as UTF-8. If one is unusable, the `Client` constructor throws, even if its path comes from the environment. If a file
+ * becomes unusable later, the client keeps its previous credentials.
+ */
 export interface Credentials {
   /** The access token, if the server requires authentication. Default: TICKETLOCK_TOKEN. */
   token?: string;
@@ -134,18 +139,14 @@ export function tokenSource(
   if (token || !file) {
     return { isSet: Boolean(token), current: () => ({ value: token }) };
   }
-  const path = resolve(file);
-  try {
-    if (!endpoints.every(protectsToken)) {
-      throw new TypeError(
-        "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https",
-      );
-    }
-    token = readToken(path);
-  } catch (error) {
-    ignoreIfInherited(error, options.tokenFile);
-    return { isSet: false, current: () => ({ value: "" }) };
+  if (!endpoints.every(protectsToken)) {
+    throw new TypeError(
+      "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https, or remove that setting",
+    );
   }
+
+  const path = resolve(file);
+  token = readToken(path);
   const current = (): Token => {
     try {
       token = readToken(path);
@@ -159,41 +160,18 @@ export function tokenSource(
 
 /** Returns a function that supplies the TLS options. It reads the PEM files on first use, and reloads them whenever one has changed. */
 export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
-  const caSetting = options.ca ?? variable("TICKETLOCK_CA");
-  const ca = absolutePath(
-    caSetting || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
-  );
+  const ca = absolutePath(options.ca ?? variable("TICKETLOCK_CA"));
   const cert = absolutePath(options.cert ?? variable("TICKETLOCK_CERT"));
   const key = absolutePath(options.certKey ?? variable("TICKETLOCK_CERT_KEY"));
-  const certArgument = options.cert || options.certKey;
   let context: tls.SecureContext | undefined;
   // The versions of the files from which `context` was loaded.
   let versions = "";
-  // Once a client certificate has been loaded, the client never falls back to connecting without one.
-  let hasCertificate = false;
-  const load = (): tls.SecureContext => {
-    const common = {
-      ca: ca ? readAuthorities(ca) : defaultAuthorities(),
-      ciphers: process.env.GRPC_SSL_CIPHER_SUITES,
-    };
-    try {
-      const loaded = withCertificate(common, cert, key);
-      hasCertificate = true;
-      return loaded;
-    } catch (error) {
-      if (hasCertificate) {
-        throw error;
-      }
-      ignoreIfInherited(error, certArgument);
-      return tls.createSecureContext(common);
-    }
-  };
   return () => {
     const authorities = ca ? [ca] : systemFiles();
     const current = [...authorities, cert, key].map(versionOf).join();
     if (!context || current !== versions) {
       try {
-        context = load();
+        context = loadContext(ca, cert, key);
         versions = current;
       } catch (error) {
         // Keep the previous context if a reload fails, because the files may be in the middle of a rotation.
@@ -221,34 +199,25 @@ function versionOf(file: string): string {
   }
 }
 
-/**
- * Rethrows `error` if the setting was passed as an option, and only warns if it came from the environment. An application can inherit
- * variables that are meant for the CLI, and must not fail if it cannot use them.
- */
-function ignoreIfInherited(error: unknown, argument: string | undefined): void {
-  if (argument) {
-    throw error;
-  }
-  process.emitWarning(
-    `ignoring an environment variable: ${(error as Error).message}`,
-  );
-}
-
-/** Creates a TLS context with the client certificate, or without one if neither file is set. */
-function withCertificate(
-  common: tls.SecureContextOptions,
+/** Creates a TLS context. An empty `caFile` selects the default CAs, and the client certificate is optional. */
+function loadContext(
+  caFile: string,
   certFile: string,
   keyFile: string,
 ): tls.SecureContext {
-  const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-  let cert: Buffer | undefined;
-  let key: Buffer | undefined;
-  if (certFile || keyFile) {
-    cert = read(certFile, setting);
-    key = read(keyFile, setting);
+  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
+  if (!certFile && !keyFile) {
+    return tls.createSecureContext({ ca });
   }
+
+  const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
+  if (!certFile || !keyFile) {
+    throw new TypeError(`${setting}: only one of them is set; set both`);
+  }
+  const cert = readPem(certFile, setting);
+  const key = readPem(keyFile, setting);
   try {
-    return tls.createSecureContext({ ...common, cert, key });
+    return tls.createSecureContext({ ca, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`,
@@ -256,17 +225,28 @@ function withCertificate(
   }
 }
 
-function readAuthorities(file: string): Buffer {
-  const content = read(file, "ca (TICKETLOCK_CA)");
-  try {
-    // Parse the certificate to validate it, because Node.js would silently ignore an invalid file.
-    new X509Certificate(content);
-  } catch {
+function readAuthorities(file: string): string[] {
+  const setting = "ca (TICKETLOCK_CA)";
+  const certificates = readPem(file, setting)
+    .split(/^(?=-----BEGIN )/m)
+    .filter((section) => /^-----BEGIN .*CERTIFICATE-----/.test(section));
+  if (certificates.length === 0) {
     throw new TypeError(
-      "ca (TICKETLOCK_CA): invalid content; expected a PEM file with certificates",
+      `${setting}: invalid content; expected a PEM file with certificates`,
     );
   }
-  return content;
+
+  // Parse each certificate, because Node.js would silently ignore an invalid one.
+  for (const [index, certificate] of certificates.entries()) {
+    try {
+      new X509Certificate(certificate);
+    } catch {
+      throw new TypeError(
+        `${setting}: ${file}: certificate ${index + 1} is truncated or corrupt; copy the file again`,
+      );
+    }
+  }
+  return certificates;
 }
 
 function defaultAuthorities(): string[] {
@@ -289,7 +269,7 @@ function systemFiles(): string[] {
 
 function readToken(file: string): string {
   const setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
-  const token = cleanToken(read(file, setting).toString("latin1"), setting);
+  const token = cleanToken(readText(file, setting), setting);
   if (!token) {
     throw new TypeError(
       `${setting}: the file is empty; use the client.token that \`ticketlock join\` writes`,
@@ -298,35 +278,16 @@ function readToken(file: string): string {
   return token;
 }
 
-/**
- * Strips what editors and shells add to a token, such as quotes and whitespace, and any `Bearer` prefix. Tokens are ASCII, so a UTF-16 file
- * only adds a byte order mark and NUL bytes.
- */
+/** Strips what editors and shells add to a token, such as quotes and whitespace, and any `Bearer` prefix. */
 export function cleanToken(text: string, setting: string): string {
-  const token = text
-    .replaceAll("\0", "")
-    .replace(
-      /^[\ufeff\ufffd\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi,
-      "",
-    );
+  // `\s` also matches a byte order mark.
+  const token = text.replace(/^[\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi, "");
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
       `${setting}: the access token contains line breaks or invalid characters; use the token that \`ticketlock join\` saves`,
     );
   }
   return token;
-}
-
-function read(file: string, setting: string): Buffer {
-  try {
-    return readFileSync(file);
-  } catch (error) {
-    const { code } = error as NodeJS.ErrnoException;
-    throw Object.assign(
-      new Error(`${setting}: ${code}; expected the path of a readable file`),
-      { code },
-    );
-  }
 }
 
 export function variable(name: string): string {

@@ -2,12 +2,13 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { copyFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
 import { noResponse, Unavailable } from "../dist/errors.js";
+import { Client } from "../dist/index.js";
 import { Metadata } from "../dist/metadata.js";
 import { Servers } from "../dist/servers.js";
 import { tokenSource } from "../dist/settings.js";
@@ -53,6 +54,42 @@ test("renewed certificates and authorities are read again", async (t) => {
     address,
   );
   assert(await lock.release());
+});
+
+test("files that become unusable leave the previous credentials", async (t) => {
+  const [access, tokenFile] = [
+    join(folder(), "access"),
+    join(folder(), "token"),
+  ];
+  writeFileSync(access, '[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n');
+  const { stdout } = await run(BINARY, [
+    "new-token",
+    "ann",
+    "--access",
+    access,
+  ]);
+  writeFileSync(tokenFile, stdout);
+  const { cert, certKey, flags } = await certify();
+  const required = ["--tls-client-ca", cert, "--access", access];
+  const { url } = await serve(t, [...flags, ...required]);
+  // Use copies, so that the files of the server stay intact.
+  const copies = folder();
+  const files = {
+    ca: join(copies, "ca"),
+    cert: join(copies, "cert"),
+    certKey: join(copies, "key"),
+    tokenFile,
+  };
+  copyFileSync(cert, files.ca);
+  copyFileSync(cert, files.cert);
+  copyFileSync(certKey, files.certKey);
+
+  const client = connect(t, url, files);
+  for (const file of Object.values(files)) {
+    writeFileSync(file, `\ufeff${readFileSync(file, "utf8")}`, "utf16le");
+  }
+  assert(await (await client.lock("k")).release());
+  assert.throws(() => new Client(url, files), /not UTF-8/);
 });
 
 test("an open session takes over a new token", async (t) => {

@@ -975,13 +975,58 @@ import { BlockList, isIP as isIP2, isIPv4 } from "node:net";
 
 // ../../clients/typescript/src/settings.ts
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync as readFileSync2, statSync as statSync2 } from "node:fs";
+import { existsSync, readFileSync as readFileSync3, statSync as statSync2 } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
 // ../../clients/typescript/src/fallback.ts
-import { readFileSync, statSync } from "node:fs";
+import { readFileSync as readFileSync2, statSync } from "node:fs";
 import { homedir, userInfo } from "node:os";
+
+// ../../clients/typescript/src/files.ts
+import { readFileSync } from "node:fs";
+var NOT_UTF8 = "not UTF-8; save the file as UTF-8";
+var WIDE_DASHES = /-\0+-\0+-/;
+var INTENDED_MARKER = /(^|\r)[\s"']*-----(BEGIN|END) /;
+var MARKER = /^-----(BEGIN|END) [^-]+-----\s*$/;
+function readText(file, setting) {
+  const text2 = read(file, setting);
+  if (text2.includes("\uFFFD") || text2.includes("\0")) {
+    throw new TypeError(`${setting}: ${file}: ${NOT_UTF8}`);
+  }
+  return text2;
+}
+function readPem(file, setting) {
+  const text2 = read(file, setting).replaceAll("\uFEFF", "");
+  if (!text2.trim()) {
+    throw new TypeError(
+      `${setting}: ${file}: the file is empty; copy it again`
+    );
+  }
+  if (WIDE_DASHES.test(text2)) {
+    throw new TypeError(`${setting}: ${file}: ${NOT_UTF8}`);
+  }
+  const index = text2.split("\n").findIndex((line) => INTENDED_MARKER.test(line) && !MARKER.test(line));
+  if (index >= 0) {
+    throw new TypeError(
+      `${setting}: ${file}: line ${index + 1}: each BEGIN and END marker needs a line of its own; use LF or CRLF line ends, and remove any indentation or quotes`
+    );
+  }
+  return text2;
+}
+function read(file, setting) {
+  try {
+    return readFileSync(file, "utf8");
+  } catch (error) {
+    const { code } = error;
+    throw Object.assign(
+      new Error(`${setting}: ${code}; expected the path of a readable file`),
+      { code }
+    );
+  }
+}
+
+// ../../clients/typescript/src/fallback.ts
 var ENDPOINT = "http://127.0.0.1:8476";
 var SAME_SERVER = /^(http:\/\/)?(127\.0\.0\.1|localhost):8476\/?$/;
 var ASSIGNMENT = /^[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)/gm;
@@ -1010,7 +1055,11 @@ function describeUnusedServer() {
   for (const directory of CONFIG_DIRECTORIES) {
     try {
       const file = `${directory()}/client.env`;
-      if (namesOtherServer(file)) {
+      const text2 = readSmallFile(file);
+      if (text2.includes("\0")) {
+        return `${file} may point to another server, but is ${NOT_UTF8}`;
+      }
+      if (namesOtherServer(text2)) {
         return `${file} points to another server; load that file into the environment`;
       }
     } catch {
@@ -1018,12 +1067,14 @@ function describeUnusedServer() {
   }
   return void 0;
 }
-function namesOtherServer(file) {
+function readSmallFile(file) {
   const status = statSync(file);
   if (!status.isFile() || status.size > FILE_BYTES_MAX) {
-    return false;
+    return "";
   }
-  const text2 = readFileSync(file, "latin1").replaceAll("\0", "");
+  return readFileSync2(file, "utf8");
+}
+function namesOtherServer(text2) {
   const assignments = [...text2.matchAll(ASSIGNMENT)];
   return assignments.some(([, value = ""]) => !SAME_SERVER.test(value));
 }
@@ -1101,18 +1152,13 @@ function tokenSource(options, endpoints) {
   if (token || !file) {
     return { isSet: Boolean(token), current: () => ({ value: token }) };
   }
-  const path = resolve(file);
-  try {
-    if (!endpoints.every(protectsToken)) {
-      throw new TypeError(
-        "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https"
-      );
-    }
-    token = readToken(path);
-  } catch (error) {
-    ignoreIfInherited(error, options.tokenFile);
-    return { isSet: false, current: () => ({ value: "" }) };
+  if (!endpoints.every(protectsToken)) {
+    throw new TypeError(
+      "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https, or remove that setting"
+    );
   }
+  const path = resolve(file);
+  token = readToken(path);
   const current = () => {
     try {
       token = readToken(path);
@@ -1123,39 +1169,17 @@ function tokenSource(options, endpoints) {
   return { isSet: true, current };
 }
 function tlsSource(options) {
-  const caSetting = options.ca ?? variable("TICKETLOCK_CA");
-  const ca = absolutePath(
-    caSetting || variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
-  );
+  const ca = absolutePath(options.ca ?? variable("TICKETLOCK_CA"));
   const cert = absolutePath(options.cert ?? variable("TICKETLOCK_CERT"));
   const key = absolutePath(options.certKey ?? variable("TICKETLOCK_CERT_KEY"));
-  const certArgument = options.cert || options.certKey;
   let context;
   let versions = "";
-  let hasCertificate = false;
-  const load = () => {
-    const common = {
-      ca: ca ? readAuthorities(ca) : defaultAuthorities(),
-      ciphers: process.env.GRPC_SSL_CIPHER_SUITES
-    };
-    try {
-      const loaded = withCertificate(common, cert, key);
-      hasCertificate = true;
-      return loaded;
-    } catch (error) {
-      if (hasCertificate) {
-        throw error;
-      }
-      ignoreIfInherited(error, certArgument);
-      return tls.createSecureContext(common);
-    }
-  };
   return () => {
     const authorities = ca ? [ca] : systemFiles();
     const current = [...authorities, cert, key].map(versionOf).join();
     if (!context || current !== versions) {
       try {
-        context = load();
+        context = loadContext(ca, cert, key);
         versions = current;
       } catch (error) {
         if (!context) {
@@ -1177,24 +1201,19 @@ function versionOf(file) {
     return "";
   }
 }
-function ignoreIfInherited(error, argument) {
-  if (argument) {
-    throw error;
+function loadContext(caFile, certFile, keyFile) {
+  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
+  if (!certFile && !keyFile) {
+    return tls.createSecureContext({ ca });
   }
-  process.emitWarning(
-    `ignoring an environment variable: ${error.message}`
-  );
-}
-function withCertificate(common, certFile, keyFile) {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
-  let cert;
-  let key;
-  if (certFile || keyFile) {
-    cert = read(certFile, setting);
-    key = read(keyFile, setting);
+  if (!certFile || !keyFile) {
+    throw new TypeError(`${setting}: only one of them is set; set both`);
   }
+  const cert = readPem(certFile, setting);
+  const key = readPem(keyFile, setting);
   try {
-    return tls.createSecureContext({ ...common, cert, key });
+    return tls.createSecureContext({ ca, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`
@@ -1202,15 +1221,23 @@ function withCertificate(common, certFile, keyFile) {
   }
 }
 function readAuthorities(file) {
-  const content = read(file, "ca (TICKETLOCK_CA)");
-  try {
-    new X509Certificate(content);
-  } catch {
+  const setting = "ca (TICKETLOCK_CA)";
+  const certificates = readPem(file, setting).split(/^(?=-----BEGIN )/m).filter((section) => /^-----BEGIN .*CERTIFICATE-----/.test(section));
+  if (certificates.length === 0) {
     throw new TypeError(
-      "ca (TICKETLOCK_CA): invalid content; expected a PEM file with certificates"
+      `${setting}: invalid content; expected a PEM file with certificates`
     );
   }
-  return content;
+  for (const [index, certificate] of certificates.entries()) {
+    try {
+      new X509Certificate(certificate);
+    } catch {
+      throw new TypeError(
+        `${setting}: ${file}: certificate ${index + 1} is truncated or corrupt; copy the file again`
+      );
+    }
+  }
+  return certificates;
 }
 function defaultAuthorities() {
   const newerTls = tls;
@@ -1218,7 +1245,7 @@ function defaultAuthorities() {
   return [
     ...tls.rootCertificates,
     ...system,
-    ...systemFiles().map((file) => readFileSync2(file, "utf8"))
+    ...systemFiles().map((file) => readFileSync3(file, "utf8"))
   ];
 }
 function systemFiles() {
@@ -1227,7 +1254,7 @@ function systemFiles() {
 }
 function readToken(file) {
   const setting = "tokenFile (TICKETLOCK_TOKEN_FILE)";
-  const token = cleanToken(read(file, setting).toString("latin1"), setting);
+  const token = cleanToken(readText(file, setting), setting);
   if (!token) {
     throw new TypeError(
       `${setting}: the file is empty; use the client.token that \`ticketlock join\` writes`
@@ -1236,27 +1263,13 @@ function readToken(file) {
   return token;
 }
 function cleanToken(text2, setting) {
-  const token = text2.replaceAll("\0", "").replace(
-    /^[\ufeff\ufffd\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi,
-    ""
-  );
+  const token = text2.replace(/^[\s"']*(bearer\s[\s"']*)?|[\s"']+$/gi, "");
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
       `${setting}: the access token contains line breaks or invalid characters; use the token that \`ticketlock join\` saves`
     );
   }
   return token;
-}
-function read(file, setting) {
-  try {
-    return readFileSync2(file);
-  } catch (error) {
-    const { code } = error;
-    throw Object.assign(
-      new Error(`${setting}: ${code}; expected the path of a readable file`),
-      { code }
-    );
-  }
 }
 function variable(name) {
   return process.env[name]?.trim() ?? "";
@@ -7396,11 +7409,11 @@ import { dirname as dirname2, join as join2 } from "node:path";
 import { setTimeout as sleep3 } from "node:timers/promises";
 
 // src/manifest.ts
-import { readFileSync as readFileSync4 } from "node:fs";
+import { readFileSync as readFileSync5 } from "node:fs";
 import { dirname, isAbsolute, resolve as resolve2 } from "node:path";
 
 // src/processes.ts
-import { readdirSync, readFileSync as readFileSync3, readlinkSync } from "node:fs";
+import { readdirSync, readFileSync as readFileSync4, readlinkSync } from "node:fs";
 var GITHUB_RUNNER = "Runner.Worker";
 function isAlive({ pid, startTicks }) {
   return statusOf(pid)?.startTicks === startTicks;
@@ -7465,7 +7478,7 @@ function statusOf(pid) {
 }
 function readProcessFile(pid, name) {
   try {
-    return readFileSync3(`/proc/${pid}/${name}`, "utf8");
+    return readFileSync4(`/proc/${pid}/${name}`, "utf8");
   } catch {
     return "";
   }
@@ -7493,7 +7506,7 @@ function scriptsFor(stage, folder) {
 }
 function read2(file) {
   try {
-    return readFileSync4(file, "utf8");
+    return readFileSync5(file, "utf8");
   } catch {
     return "";
   }

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import socket
+import textwrap
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -46,6 +47,10 @@ CERTIFIED_NAMES = [
     "refused.test",
 ]
 CERTIFIED_ADDRESSES = ["127.0.0.1", "::1", *SERVER_ADDRESSES]
+FORMS = SAVED | {
+    "UTF-16BE": lambda text: f"\ufeff{text}".encode("utf-16-be"),
+    "UTF-16 without mark": lambda text: text.encode("utf-16-le"),
+}
 SERVER_OPTIONS = {
     "plain": "",
     "tls": "--tls-cert server.pem --tls-key server.key",
@@ -95,13 +100,30 @@ def write_credentials(folder: Path) -> str:
     write_token(folder / "powerless", "bob", "access.toml")
     write_token(folder / "removed", "ann", "earlier/access.toml")
     (folder / "empty").touch()
-    authorities = [(folder / name).read_text() for name in ("other.pem", "ca.pem")]
-    (folder / "bundle.pem").write_text("# An authority\n".join(["", *authorities]))
-    for form, save in SAVED.items():
+    write_bundles(folder)
+    for form, save in FORMS.items():
         (folder / form).mkdir()
         for name in ("token", "ca.pem", "client.pem", "client.key"):
             (folder / form / name).write_bytes(save((folder / name).read_text()))
     return token
+
+
+def write_bundles(folder: Path) -> None:
+    """Writes the files in which ca.pem follows other.pem."""
+    first = (folder / "other.pem").read_text()
+    second = (folder / "ca.pem").read_text()
+    bundles = {
+        "bundle": f"# An authority\n{first}# An authority\n{second}",
+        "commented_out": first + textwrap.indent(second, "# "),
+        "second_mark": f"{first}\ufeff{second}",
+        "mark_after_gap": f"{first}\n\ufeff{second}",
+        "joined": first.rstrip() + second,
+        "second_indented": first + textwrap.indent(second, "  "),
+        "second_truncated": first + second[: len(second) // 2],
+    }
+    for name, text in bundles.items():
+        (folder / f"{name}.pem").write_text(text, encoding="utf-8")
+    (folder / "latin1.pem").write_text(f"{first}# Müller\n{second}", encoding="latin-1")
 
 
 def write_token(file: Path, identity: str, access_file: str) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 import tempfile
 import unittest
@@ -45,9 +46,14 @@ class FallbackTest(unittest.TestCase):
 
     def test_the_file_of_the_user_comes_first_also_after_an_editor(self) -> None:
         edited = 'export TICKETLOCK_ENDPOINT="https://locks.test:8476"\r\n'
-        write(self.user_file, edited, "utf-16")
+        write(self.user_file, edited, "utf-8-sig")
         write(MACHINE_FILE, JOINED)
         self.check(self.user_file)
+
+    def test_a_file_in_utf16_is_not_passed_over(self) -> None:
+        for encoding in ("utf-16", "utf-16-le"):
+            write(self.user_file, JOINED, encoding)
+            self.check(self.user_file, claim="(points|may point)")
 
     def test_the_file_of_an_account_without_a_home(self) -> None:
         write(ACCOUNT_FILE, JOINED, "utf-8-sig")
@@ -74,7 +80,9 @@ class FallbackTest(unittest.TestCase):
         write(self.user_file, JOINED)
         self.check(None, TICKETLOCK_ENDPOINT="http://127.0.0.1:8476")
 
-    def check(self, source: Path | str | None, **variables: str) -> None:
+    def check(
+        self, source: Path | str | None, claim: str = "points", **variables: str
+    ) -> None:
         """Expects one warning that names the source, or none without one."""
         for library in LIBRARIES:
             with self.subTest(library):
@@ -83,7 +91,10 @@ class FallbackTest(unittest.TestCase):
                 self.assertEqual(warnings, 1 if source else 0, output)
                 self.assertNotIn("tli1_", output)
                 if source:
-                    self.assertIn(f"although {source} points to another server", output)
+                    name = re.escape(str(source))
+                    self.assertRegex(
+                        output, f"although {name} {claim} to another server"
+                    )
 
     async def lock_with_two_clients(
         self, library: str, variables: dict[str, str]

@@ -54,7 +54,6 @@ class Case:
     server: str = ""
     settings: dict[str, str] = field(default_factory=dict)
     error: str = ""
-    ignored: str = ""
     proxy_port: int = 3128
     login: str = ""
     headers: dict[str, str] = field(default_factory=dict)
@@ -348,11 +347,6 @@ class SettingsTest(unittest.TestCase):
             case.error, error, re.IGNORECASE
         ):
             problems.append(f"the error lacks {case.error!r}: {error[:300]}")
-        warnings = re.findall(".*ignor(?:ed|ing).*", attempt.output)
-        if case.ignored not in "".join(warnings):
-            problems.append(
-                f"no warning about an ignored variable has {case.ignored!r}"
-            )
         login = base64.b64encode(case.login.encode()).decode()
         for secret in (SECRET, self.token, login):
             if secret and secret in attempt.output:

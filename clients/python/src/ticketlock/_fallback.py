@@ -12,10 +12,12 @@ import os
 import re
 import threading
 
+from ticketlock._files import NOT_UTF8
+
 _ENDPOINT = "http://127.0.0.1:8476"
 _SAME_SERVER = re.compile(rb"(http://)?(127\.0\.0\.1|localhost):8476/?")
 _ASSIGNMENT = re.compile(
-    rb"""(?m)^[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)"""
+    rb"""(?:^|[\r\n])[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)"""
 )
 _FILE_BYTES_MAX = 64 * 1024
 # Acquired by the first warning and never released.
@@ -42,7 +44,10 @@ def _describe_unused_server() -> str | None:
         )
     for folder in _join_directories():
         file = f"{folder}/client.env"
-        if _names_other_server(file):
+        content = _read(file)
+        if b"\0" in content:
+            return f"{file} may point to another server, but is {NOT_UTF8}"
+        if not all(map(_SAME_SERVER.fullmatch, _ASSIGNMENT.findall(content))):
             return (
                 f"{file} points to another server; load that file into the environment"
             )
@@ -59,15 +64,13 @@ def _join_directories() -> list[str]:
     return [*folders, "/etc/ticketlock"]
 
 
-def _names_other_server(file: str) -> bool:
+def _read(file: str) -> bytes:
+    """Returns the start of an optional file, or nothing if it is unreadable."""
     # Opening a named pipe would block.
     if not os.path.isfile(file):
-        return False
+        return b""
     try:
         with open(file, "rb") as stream:
-            content = stream.read(_FILE_BYTES_MAX)
+            return stream.read(_FILE_BYTES_MAX)
     except OSError:
-        return False
-    # Remove NUL bytes, so that a UTF-16 file also matches.
-    values = _ASSIGNMENT.findall(content.replace(b"\0", b""))
-    return any(not _SAME_SERVER.fullmatch(value) for value in values)
+        return b""

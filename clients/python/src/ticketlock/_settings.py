@@ -1,7 +1,6 @@
 """Reads a client's endpoints and credentials from its arguments and the environment.
 
-Errors about credentials name the setting, but never its value, not even a path: users
-sometimes pass the secret itself in place of its path.
+Errors about credentials name the setting, but never a secret.
 """
 
 from __future__ import annotations
@@ -12,13 +11,13 @@ import logging
 import os
 import re
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 import certifi
 
-from ticketlock import _fallback, _headers
+from ticketlock import _fallback, _files, _headers
 from ticketlock._names import Names
 from ticketlock._reloads import Reload
 
@@ -30,6 +29,8 @@ _TOKEN_WAIT_SECONDS = 0.05
 # The same for the TLS files. Only a connection attempt waits for them, and parsing the
 # system's CAs can take longer than the event loop could wait.
 _TLS_WAIT_SECONDS = 0.5
+_CA = "ca (TICKETLOCK_CA)"
+_CERT = "cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)"
 
 
 class Settings:
@@ -70,7 +71,7 @@ class Settings:
         self._headers = _headers.checked(headers)
         may_inherit_file = token not in ("", b"") and not token_function
         if isinstance(token, bytes):
-            token = token.decode("latin-1")
+            token = token.decode(errors="replace")
         if not token and not token_file and not token_function:
             token = _variable("TICKETLOCK_TOKEN")
         self._token = clean_token(token or "", "token (TICKETLOCK_TOKEN)")
@@ -99,14 +100,9 @@ class Settings:
                 "either remove the header, or remove the token from both the options "
                 "and the environment"
             )
-        self._is_cert_optional = not cert and not cert_key
         # Use absolute paths, because the application may change its working directory
         # before the files are reloaded.
-        self._ca = _absolute(
-            ca
-            or _variable("TICKETLOCK_CA")
-            or _variable("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
-        )
+        self._ca = _absolute(ca or _variable("TICKETLOCK_CA"))
         self._cert = _absolute(cert or _variable("TICKETLOCK_CERT"))
         self._cert_key = _absolute(cert_key or _variable("TICKETLOCK_CERT_KEY"))
         self._tls: ssl.SSLContext | None = None
@@ -204,40 +200,34 @@ class Settings:
     def _read_tls(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        if not self._ca:
+        if self._ca:
+            _files.check_pem(self._ca, _CA)
+        else:
             context.load_default_certs()
-        with _reading("ca (TICKETLOCK_CA)", "a PEM file with certificates"):
+        with _files.reading(_CA, "a PEM file with certificates"):
             # Fall back to certifi, because minimal container images and Python on macOS
             # have no system CAs.
             context.load_verify_locations(self._ca or certifi.where())
-        if self._cert or self._cert_key:
-            is_optional = self._is_cert_optional
-            on_error = (
-                _ignoring_env_errors() if is_optional else contextlib.nullcontext()
-            )
-            with (
-                on_error,
-                _reading(
-                    "cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)",
-                    "a PEM certificate and its unencrypted private key",
-                ),
+
+        if self._cert_key and not self._cert:
+            raise ValueError(f"{_CERT}: there is a key but no certificate; set both")
+        if self._cert:
+            _files.check_pem(self._cert, _CERT)
+            _files.check_pem(self._cert_key, _CERT)
+            with _files.reading(
+                _CERT, "a PEM certificate and its unencrypted private key"
             ):
                 context.load_cert_chain(self._cert, self._cert_key or None, password="")
-                # Once a certificate has loaded, a broken update must fail the reload
-                # instead of dropping the certificate.
-                self._is_cert_optional = False
         return context
 
     def _inherit_token_file(self, file: str) -> None:
-        with _ignoring_env_errors():
-            if not all(map(_protects_token, self.endpoints)):
-                raise ValueError(
-                    "TICKETLOCK_TOKEN_FILE: the access token would be sent "
-                    "unencrypted; use https"
-                )
-            token = _read_token(Path(file))
-            self._token_file = Path(file).absolute()
-            self._token = token
+        if not all(map(_protects_token, self.endpoints)):
+            raise ValueError(
+                "TICKETLOCK_TOKEN_FILE: the access token would be sent unencrypted; "
+                "use https, or unset the variable"
+            )
+        self._token_file = Path(file).absolute()
+        self._token = _read_token(self._token_file)
 
 
 def is_loopback(host: str) -> bool:
@@ -314,8 +304,7 @@ def _version(file: str | None) -> object:
 
 def _read_token(file: Path) -> str:
     setting = "token_file (TICKETLOCK_TOKEN_FILE)"
-    with _reading(setting, "the path of an access token file"):
-        text = file.read_text("latin-1")
+    text = _files.read_text(file, setting, "the path of an access token file")
     token = clean_token(text, setting)
     if not token:
         raise ValueError(
@@ -326,46 +315,11 @@ def _read_token(file: Path) -> str:
 
 
 def clean_token(text: str, setting: str) -> str:
-    """Strips whitespace, quotes, a `Bearer` prefix and encoding artifacts from a token.
-
-    Tokens are ASCII, so UTF-16 only adds a byte order mark and NUL bytes.
-    """
-    token = re.sub(
-        r"""(?i)^[\ufeff\xef\xbb\xbf\xfe\xff\s"']*(bearer\s[\s"']*)?|[\s"']+$""",
-        "",
-        text.replace("\0", ""),
-    )
+    """Strips whitespace, quotes, a byte order mark and a `Bearer` prefix."""
+    token = re.sub(r"""(?i)^[\ufeff\s"']*(bearer\s[\s"']*)?|[\s"']+$""", "", text)
     if not (token.isascii() and token.isprintable()):
         raise ValueError(
             f"{setting}: the access token contains line breaks or invalid characters; "
             "use the token that `ticketlock join` saves"
         )
     return token
-
-
-@contextlib.contextmanager
-def _ignoring_env_errors() -> Iterator[None]:
-    """Downgrades an error caused by an environment variable to a warning.
-
-    An application can inherit variables that are meant for the CLI, and must not fail
-    if it cannot use them.
-    """
-    try:
-        yield
-    except (OSError, ValueError) as error:
-        logging.getLogger("ticketlock").warning(
-            "ignoring an environment variable: %s", error
-        )
-
-
-@contextlib.contextmanager
-def _reading(setting: str, expected: str) -> Iterator[None]:
-    try:
-        yield
-    except (ssl.SSLError, ValueError):
-        raise ValueError(f"{setting}: invalid content; expected {expected}") from None
-    except OSError as error:
-        error.filename = None
-        raise OSError(
-            error.errno, f"{setting}: {error.strerror}; expected {expected}"
-        ) from None

@@ -220,7 +220,7 @@ def _token_of(result: object) -> str:
     if isinstance(result, BaseException):
         raise ValueError(f"token_function: failed with {kind}")
     if isinstance(result, bytes):
-        result = result.decode("latin-1")
+        result = result.decode(errors="replace")
     if not isinstance(result, str):
         raise ValueError(
             f"token_function: expected the function to return a string, got {kind}"

@@ -123,6 +123,10 @@ class Client:
             several servers. If a server rejects a key with `WRONG_PARTITION`, the
             client resends the request to the servers that own the key.
 
+    Credential files: Save them as UTF-8. If one is unusable, the constructor raises
+    `OSError` or `ValueError`, even if its path comes from the environment. If a file
+    becomes unusable later, the client keeps its previous credentials.
+
     Token rotation: Cache the token in your `token_function`. It is called for each new
     connection, and about once per second while the client is in use. A coroutine
     function runs in the event loop, and any other function in a thread. Log errors
