@@ -4,6 +4,7 @@ package ticketlock
 // shared server, so the client warns if this machine was set up for another server.
 
 import (
+	"bytes"
 	"log"
 	"os"
 	"path/filepath"
@@ -36,7 +37,12 @@ func describeUnusedServer() string {
 		return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env"
 	}
 	for _, folder := range joinDirs() {
-		if file := filepath.Join(folder, "client.env"); namesOtherServer(file) {
+		file := filepath.Join(folder, "client.env")
+		text := readVariables(file)
+		if bytes.ContainsRune(text, 0) {
+			return file + " may point to another server, but is " + notUTF8
+		}
+		if namesOtherServer(text) {
 			return file + " points to another server; load that file into the environment"
 		}
 	}
@@ -69,20 +75,19 @@ func userDirs() []string {
 	return folders
 }
 
-func namesOtherServer(file string) bool {
+// readVariables returns nil if the file cannot be read.
+func readVariables(file string) []byte {
 	// Opening a named pipe would block.
 	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || info.Size() > variablesBytesMax {
-		return false
+		return nil
 	}
-	content, err := os.ReadFile(file)
-	if err != nil {
-		return false
-	}
+	text, _ := readText(file, "client.env")
+	return text
+}
 
-	// Strip NUL bytes, in case the file is UTF-16.
-	text := strings.ReplaceAll(string(content), "\x00", "")
-	for _, assignment := range endpointAssignment.FindAllStringSubmatch(text, -1) {
-		if !localServer.MatchString(assignment[1]) {
+func namesOtherServer(text []byte) bool {
+	for _, assignment := range endpointAssignment.FindAllSubmatch(text, -1) {
+		if !localServer.Match(assignment[1]) {
 			return true
 		}
 	}

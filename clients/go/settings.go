@@ -24,12 +24,12 @@ import (
 
 var (
 	// Matches what editors and shells add around a token: byte order marks, whitespace, quotes and a "Bearer" prefix.
-	wrapping  = regexp.MustCompile(`(?i)^[\x{feff}\x{fffd}\s"']*(bearer\s[\s"']*)?|[\s"']+$`)
+	wrapping  = regexp.MustCompile(`(?i)^[\x{feff}\s"']*(bearer\s[\s"']*)?|[\s"']+$`)
 	printable = regexp.MustCompile(`^[ -~]*$`)
 )
 
-// settings holds a client's endpoints and credentials. Errors about credentials name the setting, but never its value or path, because
-// users sometimes put the secret itself where the path belongs.
+// settings holds a client's endpoints and credentials. Errors about credentials name the setting, but never its value, nor a path that
+// cannot be read, because users sometimes put the secret itself where the path belongs.
 type settings struct {
 	// A comma-separated list.
 	endpoints string
@@ -233,9 +233,12 @@ func newTokenReader(token, file string) (func() string, error) {
 
 func readToken(file string) (string, error) {
 	const setting = "TokenFile (TICKETLOCK_TOKEN_FILE)"
-	content, err := readFile(file, setting)
+	content, err := readText(file, setting)
 	if err != nil {
 		return "", err
+	}
+	if bytes.ContainsAny(content, "\x00\ufffd") {
+		return "", fmt.Errorf("%s: %s: %s", setting, file, notUTF8)
 	}
 	token, err := cleanToken(string(content), setting)
 	if err == nil && token == "" {
@@ -245,27 +248,12 @@ func readToken(file string) (string, error) {
 }
 
 func cleanToken(text, setting string) (string, error) {
-	// Tokens are ASCII, so saving one as UTF-16 only adds a byte order mark and NUL bytes.
-	token := wrapping.ReplaceAllString(strings.ReplaceAll(text, "\x00", ""), "")
+	token := wrapping.ReplaceAllString(text, "")
 	if !printable.MatchString(token) {
 		const problem = ": the access token contains line breaks or invalid characters; use the token that `ticketlock join` saves"
 		return "", errors.New(setting + problem)
 	}
 	return token, nil
-}
-
-// readPEM reads a PEM file. It strips the byte order mark that some editors add, which would hide the first block from the parser.
-func readPEM(file, setting string) ([]byte, error) {
-	content, err := readFile(file, setting)
-	return bytes.TrimPrefix(content, []byte("\ufeff")), err
-}
-
-func readFile(file, setting string) ([]byte, error) {
-	content, err := os.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w; expected the path of a readable file", setting, errors.Unwrap(err))
-	}
-	return content, nil
 }
 
 // absolute makes a path absolute, so that it stays valid if the application changes its working directory. Unlike filepath.Abs, it

@@ -68,12 +68,6 @@ import javax.net.ssl.SSLContext;
  * </ul>
  */
 public final class ClientOptions {
-  /**
-   * The prefix of the warning about an unusable environment variable. An application can inherit
-   * variables that are meant for the CLI, so the client warns instead of failing.
-   */
-  static final String IGNORED = "ignoring an environment variable: ";
-
   private static final int HOST_NAME_BYTES_MAX = 256;
 
   String owner = hostName() + "/" + ProcessHandle.current().pid();
@@ -224,19 +218,6 @@ public final class ClientOptions {
   /** Returns the value of an environment variable, or an empty string if it is not set. */
   static String variable(String name) {
     return System.getenv().getOrDefault(name, "").strip();
-  }
-
-  /**
-   * Reads the file that a setting names. The error omits the path, because users sometimes pass the
-   * secret itself instead of its path.
-   */
-  static byte[] read(String file, String setting) {
-    try (InputStream input = new FileInputStream(file)) {
-      return input.readAllBytes();
-    } catch (IOException error) {
-      throw new IllegalArgumentException(
-          setting + ": the file is missing or cannot be read; check its path and permissions");
-    }
   }
 
   private static String hostName() {

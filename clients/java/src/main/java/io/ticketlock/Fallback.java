@@ -41,7 +41,11 @@ final class Fallback {
     }
     for (String directory : joinDirectories()) {
       File file = new File(directory, "client.env");
-      if (namesOtherServer(file)) {
+      String text = read(file);
+      if (text.contains("\0")) {
+        return file + " may point to another server, but is " + CredentialFiles.NOT_UTF8;
+      }
+      if (namesOtherServer(text)) {
         return file + " points to another server; load that file into the environment";
       }
     }
@@ -56,20 +60,23 @@ final class Fallback {
         home + "/.config/ticketlock", "/etc/ticketlock/users/" + account, "/etc/ticketlock");
   }
 
-  private static boolean namesOtherServer(File file) {
+  private static boolean namesOtherServer(String text) {
+    return ASSIGNMENT
+        .matcher(text)
+        .results()
+        .anyMatch(assignment -> !assignment.group(1).matches(SAME_SERVER));
+  }
+
+  /** Returns an empty string if the file cannot be read. */
+  private static String read(File file) {
     // Opening a named pipe would block.
     if (!file.isFile()) {
-      return false;
+      return "";
     }
     try (InputStream stream = new FileInputStream(file)) {
-      String text = new String(stream.readNBytes(FILE_BYTES_MAX), StandardCharsets.ISO_8859_1);
-      // Strip NUL bytes, in case the file is UTF-16.
-      return ASSIGNMENT
-          .matcher(text.replace("\0", ""))
-          .results()
-          .anyMatch(assignment -> !assignment.group(1).matches(SAME_SERVER));
+      return new String(stream.readNBytes(FILE_BYTES_MAX), StandardCharsets.UTF_8);
     } catch (IOException unreadable) {
-      return false;
+      return "";
     }
   }
 }

@@ -41,7 +41,7 @@ final class Tls {
   private static final String CERT_SETTING = "certificate (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
 
   /** The client certificate and its key. They are read together, because they have to match. */
-  private record Identity(byte[] chain, byte[] key) {}
+  private record Identity(String chain, String key) {}
 
   /** Credentials from the application's {@link SSLContext}, or null. If set, no files are read. */
   private final ChannelCredentials own;
@@ -53,8 +53,6 @@ final class Tls {
   /** Null if no client certificate is configured. */
   private final Reloader<Identity> identityFiles;
 
-  private final boolean isCertInherited;
-
   /**
    * The PEM text from which {@link #trusted} was built. Cached because parsing the system's CA
    * certificates is slow.
@@ -63,7 +61,6 @@ final class Tls {
 
   private TrustManager[] trusted;
   private ChannelCredentials credentials;
-  private boolean hasCertificate;
 
   /** The last warning logged, so that it is not logged again on every connection attempt. */
   private String warning = "";
@@ -79,7 +76,6 @@ final class Tls {
         cert.isEmpty() && key.isEmpty()
             ? null
             : new Reloader<>(CERT_SETTING, () -> readIdentity(cert, key), log);
-    isCertInherited = options.isCertInherited;
   }
 
   ChannelCredentials credentials(String host, Consumer<String> log) {
@@ -125,7 +121,7 @@ final class Tls {
    */
   private ChannelCredentials current(Consumer<String> log) {
     try {
-      credentials = load(log);
+      credentials = load();
     } catch (IllegalArgumentException error) {
       if (credentials == null) {
         throw error;
@@ -137,52 +133,45 @@ final class Tls {
     return credentials;
   }
 
-  private ChannelCredentials load(Consumer<String> log) {
+  private ChannelCredentials load() {
     TlsChannelCredentials.Builder builder =
         TlsChannelCredentials.newBuilder().trustManager(trusted());
-    ChannelCredentials anonymous = builder.build();
-    try {
-      return identityFiles == null ? anonymous : withCertificate(builder);
-    } catch (IllegalArgumentException error) {
-      if (!isCertInherited || hasCertificate) {
-        throw error;
-      }
-      warn(log, ClientOptions.IGNORED + error.getMessage());
-      return anonymous;
-    }
+    return identityFiles == null ? builder.build() : withCertificate(builder);
   }
 
   private ChannelCredentials withCertificate(TlsChannelCredentials.Builder builder) {
     identityFiles.reload();
     Identity identity = identityFiles.contents();
-    InputStream chain = new ByteArrayInputStream(identity.chain());
-    InputStream key = new ByteArrayInputStream(identity.key());
     try {
-      ChannelCredentials loaded = builder.keyManager(chain, key).build();
-      // Validate the files: gRPC only parses them when it creates a channel builder. This opens no
-      // connection.
-      NettyChannelBuilder.forTarget("localhost", loaded);
-      hasCertificate = true;
-      return loaded;
-    } catch (IOException | RuntimeException error) {
-      throw new IllegalArgumentException(
-          CERT_SETTING
-              + ": invalid content; expected a PEM certificate and its unencrypted private key in"
-              + " PKCS #8 format");
+      if (KeyPairs.match(stream(identity.chain()), stream(identity.key()))) {
+        ChannelCredentials loaded =
+            builder.keyManager(stream(identity.chain()), stream(identity.key())).build();
+        // Validate the files: gRPC only parses them when it creates a channel builder. This opens
+        // no connection.
+        NettyChannelBuilder.forTarget("localhost", loaded);
+        return loaded;
+      }
+    } catch (GeneralSecurityException | IOException | RuntimeException ignored) {
+      // Fall through to the same error as for a key of another certificate.
     }
+    throw new IllegalArgumentException(
+        CERT_SETTING
+            + ": invalid content; expected a PEM certificate and its matching, unencrypted private"
+            + " key in PKCS #8 format");
+  }
+
+  private static InputStream stream(String text) {
+    return new ByteArrayInputStream(text.getBytes(StandardCharsets.UTF_8));
   }
 
   private static Identity readIdentity(String cert, String key) {
     return new Identity(
-        ClientOptions.read(cert, CERT_SETTING), ClientOptions.read(key, CERT_SETTING));
+        CredentialFiles.readPem(cert, CERT_SETTING), CredentialFiles.readPem(key, CERT_SETTING));
   }
 
   private String readCa() {
     String file = ca.isEmpty() ? systemFile() : ca;
-    if (file.isEmpty()) {
-      return "";
-    }
-    return new String(ClientOptions.read(file, caSetting), StandardCharsets.ISO_8859_1);
+    return file.isEmpty() ? "" : CredentialFiles.readPem(file, caSetting);
   }
 
   private TrustManager[] trusted() {
@@ -204,8 +193,8 @@ final class Tls {
       }
       Matcher found = CERTIFICATE.matcher(text);
       while (found.find()) {
-        InputStream encoded =
-            new ByteArrayInputStream(Base64.getMimeDecoder().decode(found.group(1)));
+        String base64 = found.group(1).replaceAll("[\\h\\v]", "");
+        InputStream encoded = new ByteArrayInputStream(Base64.getDecoder().decode(base64));
         certificates.add(CertificateFactory.getInstance("X.509").generateCertificate(encoded));
       }
       KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());

@@ -1,6 +1,5 @@
 package io.ticketlock;
 
-import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.regex.Pattern;
 
@@ -11,8 +10,7 @@ final class Token {
    * {@code Bearer} prefix.
    */
   private static final Pattern WRAPPING =
-      Pattern.compile(
-          "(?i)^[\\ufeff\\ufffd\\xef\\xbb\\xbf\\xfe\\xff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
+      Pattern.compile("(?i)^[\\ufeff\\s\"']*(bearer\\s[\\s\"']*)?|[\\s\"']+$");
 
   private static final String FILE_SETTING = "tokenFile (TICKETLOCK_TOKEN_FILE)";
 
@@ -36,22 +34,13 @@ final class Token {
     }
     function = null;
     value = clean(options.token, "token (TICKETLOCK_TOKEN)");
-    try {
-      if (value.isEmpty() && !options.tokenFile.isEmpty()) {
-        String path = options.tokenFile;
-        file = new Reloader<>(FILE_SETTING, () -> read(path), log);
-        file.reload();
-        value = file.contents();
-      }
-      endpoints.forEach(this::checkEncryption);
-    } catch (IllegalArgumentException error) {
-      if (!options.isTokenFileInherited || file == null) {
-        throw error;
-      }
-      Settings.LOG.log(System.Logger.Level.WARNING, ClientOptions.IGNORED + error.getMessage());
-      file = null;
-      value = "";
+    if (value.isEmpty() && !options.tokenFile.isEmpty()) {
+      String path = options.tokenFile;
+      file = new Reloader<>(FILE_SETTING, () -> read(path), log);
+      file.reload();
+      value = file.contents();
     }
+    endpoints.forEach(this::checkEncryption);
   }
 
   /** True if calls carry an access token. */
@@ -98,8 +87,7 @@ final class Token {
   }
 
   private static String read(String path) {
-    byte[] contents = ClientOptions.read(path, FILE_SETTING);
-    String token = clean(new String(contents, StandardCharsets.ISO_8859_1), FILE_SETTING);
+    String token = clean(CredentialFiles.readText(path, FILE_SETTING), FILE_SETTING);
     if (token.isEmpty()) {
       throw new IllegalArgumentException(
           FILE_SETTING + ": the file is empty; use the client.token that `ticketlock join` writes");
@@ -108,8 +96,7 @@ final class Token {
   }
 
   static String clean(String text, String setting) {
-    // Tokens are ASCII, so a UTF-16 encoding only adds a byte order mark and NUL bytes.
-    String token = WRAPPING.matcher(text.replace("\0", "")).replaceAll("");
+    String token = WRAPPING.matcher(text).replaceAll("");
     if (!token.matches("[ -~]*")) {
       throw new IllegalArgumentException(
           setting
