@@ -280,8 +280,8 @@ SUITES = {
         wrapper=["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh"],
     ),
     "chart": Suite(
-        needs=["chart"],
-        python=["*/chart/objects.py", "*/chart/servers.py"],
+        needs=["chart", "java"],
+        python=["*/chart/objects.py", "*/chart/servers.py", "*/chart/java_holder.py"],
         variables={"HELM_BIN": shutil.which("helm") or TOOLS / "helm/bin/helm"},
     ),
     "kubernetes": Suite(

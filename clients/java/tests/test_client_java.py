@@ -107,7 +107,7 @@ class JavaTest(unittest.TestCase):
             "PARTITION_DEFAULT": default.grpc,
             "PARTITION_ORDERS": orders.grpc,
         }
-        names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=-1"]
+        names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=1"]
         endings = ROOT / "tests/client_scenarios/services/endings.txt"
         self.check(BUILD, *names, ENDINGS_TABLE=str(endings), **partitions)
 

@@ -3,18 +3,24 @@
 import contextlib
 import http.client
 import json
+import re
 import socket
 from pathlib import Path
 
 from agents.clients import COMMAND, Agent, Commands
 from processes import Server
 from support.dns import NameServer
+from support.paths import ROOT
 from support.pauses import wait_for
 from support.postgres import psql
 
 PORT = 8476
 # No lease ends during a case, even on a busy machine.
 TTL_SECONDS = 120
+# What the README of the Java client prescribes for servers whose addresses change.
+(SHORT_JVM_CACHE,) = re.findall(
+    r"`(-Dsun\.net\.inetaddr.*?)`", (ROOT / "clients/java/README.md").read_text()
+)
 
 
 def url(host: str) -> str:
@@ -63,6 +69,7 @@ class Scene(contextlib.ExitStack):
         self.address = f"127.1.{number}.1"
         self.other_address = f"127.1.{number}.2"
         self.programs: list[Agent] = []
+        self.java_options = SHORT_JVM_CACHE
         self._postgres = postgres
         self._database = f"case{number}"
         self._has_database = False
@@ -115,6 +122,7 @@ class Scene(contextlib.ExitStack):
         """Returns a program that starts with its first request. By default, it only knows the first name."""
         kind = Commands if self.client == COMMAND else Agent
         endpoints = ",".join(urls) or url(self.name)
+        variables.setdefault("JAVA_TOOL_OPTIONS", self.java_options)
         program = kind(self.client, endpoints, no_proxy="*", **variables)
         self.programs.append(program)
         self.callback(program.close)

@@ -44,6 +44,8 @@ GIVE_UP_SECONDS = 15
 MARGIN_SECONDS = 5
 # Enough for several attempts to connect.
 ATTEMPTS_SECONDS = 3
+# The default of `networkaddress.cache.ttl`.
+JVM_CACHE_SECONDS = 30
 
 
 def expect_return(holder: Agent, server: Server) -> None:
@@ -254,7 +256,7 @@ def a_container_restart_gives_the_address_to_another_store(scene: Scene) -> None
     scene.dns.remove(scene.name)
     server.stop()
     stranger = scene.serve(scene.address, store="memory:")
-    # A name with few letters keeps its case variant, and so the JVM's cached answer, for about a second.
+    # The JVM caches the previous answer for a second.
     pause(1.5)
     if scene.client == COMMAND:
         request(holder, "new")
@@ -278,54 +280,36 @@ def a_container_restart_gives_the_address_to_another_store(scene: Scene) -> None
     assert not holders(stranger, "held")
 
 
-def a_network_name_is_case_sensitive(scene: Scene) -> None:
-    """In CONTAINER.NETWORK, Docker only ignores the case of the container."""
-    _, _, network = scene.name.partition(".")
-    scene.dns.match_case(scene.name, network)
-    a_container_restart_gives_the_address_to_another_store(scene)
-
-
-def an_alias_hides_another_store(scene: Scene) -> None:
-    """Docker matches a link alias exactly, and forwards other spellings to the upstream DNS server."""
-    scene.dns.match_case(scene.name, scene.name, scene.other_address)
-    scene.serve(scene.other_address, store="memory:")
-    server = scene.serve(scene.address)
-    holder = scene.holder("held")
-    assert holders(server, "held"), "the lock is on the other server"
-
-    scene.dns.remove(scene.name)
-    earlier = scene.dns.lookups[scene.name]
-    server.stop()
-    scene.wait_for_lookups(earlier + 5)
-    server = scene.serve(scene.address)
-    scene.dns.answer(scene.name, scene.address)
-    expect_return(holder, server)
-
-    if scene.client != COMMAND:
-        holder.probe("held", url(scene.name))
-        wait_for("a second client in the queue", lambda: waiters(server, "held"))
-
-
-def a_second_client_checks_a_cached_alias(scene: Scene) -> None:
+def the_cache_of_the_jvm_makes_no_second_holder(scene: Scene) -> None:
+    """With the JVM's defaults, the old address stays cached for 30 s, although another store has taken it."""
     if scene.client != "Java":
         return
-    scene.dns.match_case(scene.name, scene.name)
+    scene.java_options = ""
     server = scene.serve(scene.address)
     holder = scene.holder("held")
+    pause(1.5)
 
-    scene.dns.remove(scene.name)
+    scene.dns.answer(scene.name, scene.other_address)
     server.stop()
-    scene.serve(scene.address, store="memory:")
+    stranger = scene.serve(scene.address, store="memory:")
+    moved = scene.serve(scene.other_address)
     holder.probe("new", url(scene.name))
-    wait_for("a result", lambda: holder.events("new", "failed", "granted", "unlocked"))
-    assert holder.events("new", "failed"), "a new client has locked on the other store"
+    assert "networkaddress.cache.ttl" in holder.expect("new", "failed")
+
+    wait_for(
+        "the return of the holder",
+        lambda: is_connected(moved, "held"),
+        pause_seconds=0.25,
+        timeout_seconds=JVM_CACHE_SECONDS + MARGIN_SECONDS,
+    )
+    assert holder.is_held("held"), "the lock is lost"
+    assert not holders(stranger, "held"), "the other store has granted the lock"
 
 
-def a_new_client_trusts_the_hosts_file_of_the_jvm(scene: Scene) -> None:
+def the_cache_of_the_jvm_hides_no_rejection_and_expires(scene: Scene) -> None:
     if scene.client != "Java":
         return
-    hosts = scene.folder / "hosts"
-    hosts.write_text(f"127.0.0.1 localhost\n{scene.address} {scene.name}\n")
+    scene.java_options = ""
     certificate = scene.folder / "server.pem"
     key = scene.folder / "server.key"
     create_certificate(certificate, key, hosts=f"DNS:{scene.name}")
@@ -337,81 +321,44 @@ def a_new_client_trusts_the_hosts_file_of_the_jvm(scene: Scene) -> None:
 
     server = scene.serve(scene.address, *flags, store="memory:")
     endpoint = f"https://{scene.name}:{PORT}"
-    program = scene.program(
+    holder = scene.program(
         endpoint,
-        JAVA_TOOL_OPTIONS=f"-Djdk.net.hosts.file={hosts}",
         TICKETLOCK_CA=str(certificate),
         TICKETLOCK_TOKEN=created.stdout.strip(),
     )
-    request(program, "first")
-    program.expect("first", "granted")
-    program.unlock("first")
-
-    program.probe("denied", endpoint, token="wrong")
-    assert program.expect("denied", "failed").startswith("UNAUTHENTICATED")
-
-    server.stop()
-    scene.serve(scene.address, *flags, store="memory:")
-    program.probe("new", endpoint)
-    program.expect("new", "unlocked")
-
-
-def one_differing_answer_does_not_make_an_alias(scene: Scene) -> None:
-    if scene.client != "Java":
-        return
-    scene.dns.match_case(scene.name, scene.name, scene.other_address)
-    server = scene.serve(scene.address)
-    holder = scene.holder("held")
-    # The exact name, and both kinds of case variant.
-    scene.wait_for_lookups(3)
-
-    scene.dns.match_case(scene.name, "")
-    server.stop()
-    server = scene.serve(scene.address)
-    expect_return(holder, server)
-    expect_prompt_move_to_new_store(scene, holder, server)
-
-
-def an_alias_is_used_again_after_it_was_missing(scene: Scene) -> None:
-    """While its container is down, an alias resolves like its case variants. That must not make Java trust them."""
-    if scene.client != "Java":
-        return
-    scene.dns.match_case(scene.name, scene.name, scene.other_address)
-    scene.serve(scene.other_address, store="memory:")
-    server = scene.serve(scene.address)
-    holder = scene.program(JAVA_TOOL_OPTIONS="-Dsun.net.inetaddr.ttl=0")
     request(holder, "held")
     holder.expect("held", "granted")
 
-    scene.dns.answer(scene.name, scene.other_address)
-    for key in ("first", "second"):
-        holder.probe(key, url(scene.name))
-        holder.expect(key, "unlocked")
-
-    scene.dns.answer(scene.name, scene.address)
-    holder.probe("held", url(scene.name))
-    wait_for("a new client in the queue", lambda: waiters(server, "held"))
-
-
-def an_alias_leads_to_a_new_store(scene: Scene) -> None:
-    """Java cannot bypass the JVM's cache for an alias, and accepts the new store when the entry expires."""
-    scene.dns.match_case(scene.name, scene.name)
-    server = scene.serve(scene.address)
-    holder = scene.holder("held")
+    holder.probe("denied", endpoint, token="wrong")
+    assert holder.expect("denied", "failed").startswith("UNAUTHENTICATED")
+    holder.probe("second", endpoint)
+    holder.expect("second", "unlocked")
 
     server.stop()
-    scene.serve(scene.address, store="memory:")
+    scene.serve(scene.address, *flags, store="memory:")
     expect_new_store(holder)
+
+
+def the_cache_of_the_jvm_does_not_delay_a_take_over(scene: Scene) -> None:
+    if scene.client != "Java":
+        return
+    scene.java_options = ""
+    active, standby = scene.serve_with_standby()
+    holder = scene.holder("held", url(scene.other_name))
+    # This client only knows the standby, whose redirect now comes from a cached address.
+    pause(1.5)
+    holder.probe("second", url(scene.other_name))
+    holder.expect("second", "unlocked")
+
+    active.process.kill()
+    started = time.monotonic()
+    expect_return(holder, standby)
+    assert time.monotonic() - started < ATTEMPTS_SECONDS + MARGIN_SECONDS
 
 
 def a_new_address_leads_to_a_new_store_promptly(scene: Scene) -> None:
     server = scene.serve(scene.address)
-    expect_prompt_move_to_new_store(scene, scene.holder("held"), server)
-
-
-def expect_prompt_move_to_new_store(
-    scene: Scene, holder: Agent, server: Server
-) -> None:
+    holder = scene.holder("held")
     scene.serve(scene.other_address, store="memory:")
 
     scene.dns.answer(scene.name, scene.other_address)
@@ -422,6 +369,9 @@ def expect_prompt_move_to_new_store(
 
 
 def a_lookup_that_hangs_is_replaced(scene: Scene) -> None:
+    # The JVM runs one lookup per name at a time.
+    if scene.client == "Java":
+        return
     server = scene.serve(scene.address)
     holder = scene.holder("held")
 
@@ -494,14 +444,14 @@ def a_call_waits_until_the_name_resolves(scene: Scene) -> None:
 
 # The longest ones come first.
 CASES = [
-    an_alias_leads_to_a_new_store,
+    the_cache_of_the_jvm_makes_no_second_holder,
+    the_cache_of_the_jvm_hides_no_rejection_and_expires,
     a_call_waits_until_the_name_resolves,
     a_leader_waits_for_dns,
     a_new_request_fails_without_dns,
     a_lookup_that_hangs_is_replaced,
     a_new_program_follows_a_referral,
     a_container_restart_gives_the_address_to_another_store,
-    a_network_name_is_case_sensitive,
     another_store_gets_no_lock_and_a_late_answer_wins,
     a_holder_survives_a_take_over,
     a_removed_container_does_not_delay_retries,
@@ -514,11 +464,7 @@ CASES = [
     a_holder_survives_restarts_without_dns,
     a_silent_name_does_not_hide_the_next_endpoint,
     a_stated_limit_holds,
-    a_second_client_checks_a_cached_alias,
-    a_new_client_trusts_the_hosts_file_of_the_jvm,
-    one_differing_answer_does_not_make_an_alias,
-    an_alias_is_used_again_after_it_was_missing,
-    an_alias_hides_another_store,
+    the_cache_of_the_jvm_does_not_delay_a_take_over,
     a_new_address_leads_to_a_new_store_promptly,
 ]
 

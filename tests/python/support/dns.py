@@ -68,7 +68,6 @@ class NameServer:
         self.lookups: Counter[str] = Counter()
         self._counting = threading.Lock()
         self._replies: dict[str, Reply] = {}
-        self._case_rules: dict[str, tuple[str, Reply]] = {}
         self._closed = threading.Event()
         self._server = socketserver.ThreadingUDPServer(("127.0.0.1", 53), self._handle)
 
@@ -87,11 +86,6 @@ class NameServer:
     def silence(self, name: str) -> None:
         self._replies[name] = Reply(NOERROR, delay_seconds=None)
 
-    def match_case(self, name: str, suffix: str, *others: str) -> None:
-        """Makes this suffix of the name case-sensitive. Other spellings resolve to `others`, or do not exist."""
-        mismatch = Reply(NOERROR if others else NXDOMAIN, others)
-        self._case_rules[name] = (suffix, mismatch)
-
     def __enter__(self) -> "NameServer":
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
         return self
@@ -106,14 +100,9 @@ class NameServer:
     ) -> None:
         query, listener = request
         name_end = query.index(0, HEADER_BYTES) + 1
-        spelling = decode_name(query[HEADER_BYTES:name_end])
-        name = spelling.lower()
+        name = decode_name(query[HEADER_BYTES:name_end]).lower()
         (record_type,) = struct.unpack_from("!H", query, name_end)
         reply = self._replies.get(name, Reply(NXDOMAIN))
-        if rule := self._case_rules.get(name):
-            suffix, mismatch = rule
-            if not spelling.endswith(suffix):
-                reply = mismatch
         records = []
         if record_type == TYPE_A:
             records = [encode_record(address) for address in reply.addresses]

@@ -11,8 +11,9 @@ import java.util.concurrent.TimeUnit;
  * server until the next welcome. Its methods must run on the loop thread.
  *
  * <p>A DNS result that arrives during this search is <i>fresh</i> for one attempt per server, even
- * if the connection was trying another server when it arrived. Any other addresses are only
- * <i>remembered</i>, and may belong to a different store by now.
+ * if the connection was trying another server when it arrived. Any other addresses, including stale
+ * ones from the JVM's DNS cache, are only <i>remembered</i>, and may belong to a different store by
+ * now.
  */
 final class AddressSearch {
   enum Verdict {
@@ -82,7 +83,7 @@ final class AddressSearch {
     }
 
     boolean isFresh = takeIfFresh(new Target(server, attempt.route), lookup, now);
-    if (knowsStore && lookup.mayBeCached) {
+    if (attempt.seenStore != null || knowsStore && lookup.mayBeStale) {
       isFresh = false;
     } else if (!knowsStore && lookup.hasAddresses() && now < lookup.latestUntil) {
       // A new client cannot fall back on remembered addresses, and may need several attempts.
@@ -97,7 +98,7 @@ final class AddressSearch {
     if (isFresh) {
       return Verdict.FRESH;
     }
-    if (knowsStore && (lookup.hasAddresses() || lookup.hasCandidates())) {
+    if (knowsStore && lookup.hasAddresses()) {
       return Verdict.REMEMBERED;
     }
     return lookup.isRunning() ? Verdict.WAIT : Verdict.FAILED;

@@ -42,8 +42,8 @@ final class Attempt {
   /** The store ID to expect if the session knows none, from {@link SeenStores}. May be null. */
   ByteString seenStore;
 
-  /** The address that was tried last. */
-  InetAddress address;
+  /** DNS resolution works, so any remembered addresses come from the JVM's cache. */
+  boolean hasResolved;
 
   /** When to try the next route if the proxy has opened no tunnel, in {@link Session#runTime}. */
   long tunnelDeadline = Clock.NEVER;

@@ -37,35 +37,10 @@ import javax.net.ssl.SSLContext;
  *
  * <h2>DNS caching</h2>
  *
- * <p>The JVM caches DNS results for 30 s. The client bypasses that cache by resolving variants of
- * the hostname that differ in case.
- *
- * <p>Docker {@code --link} aliases remain subject to the JVM cache, because Docker matches them
- * case-sensitively. Use a container name, a Compose service name or a network alias instead. With a
- * link alias, a client can take 30 s to discover a new address, long enough to lose its locks, or
- * to accept a new store. If the cache never expires, it does neither. If a variant of the alias
- * resolves to another server, the client may send its credentials there. If the alias is also
- * missing when the JVM first connects, clients in that JVM can keep using the other server.
- *
- * <p>A link alias also affects new clients in the same JVM. Until the cache entry expires, they
- * report rejected credentials as {@code UNAVAILABLE}, because they cannot verify which server
- * rejected them. If no client has opened a session through that entry, as with a standby's alias,
- * they use its address without checking the store ID. After the alias fails to resolve, they cannot
- * connect for up to 10 s, because the JVM caches the failure.
- *
- * <p>Results can also be stale in these cases:
- *
- * <ul>
- *   <li>A short hostname has few variants, so a result can be about 1 s old with five letters, 11 s
- *       with two, and 30 s with one. In {@code CONTAINER.NETWORK}, only the letters of the
- *       container name count.
- *   <li>A hostname whose variants resolve to entirely different addresses is treated like a link
- *       alias until they match, which may not happen before the JVM exits. The client still finds
- *       the same store at a new address promptly.
- *   <li>The first query can return an entry that the application itself cached up to 30 s earlier.
- *   <li>Changes to {@code jdk.net.hosts.file} on Java 17, or to {@code /etc/hosts} on Alpine Linux
- *       (untested), can take 30 s to apply, because these files are matched case-sensitively there.
- * </ul>
+ * <p>The client resolves hostnames with {@link InetAddress}, whose cache keeps addresses for 30 s
+ * by default. If your servers can change their IP addresses, set the {@code
+ * networkaddress.cache.ttl} security property to 1. Otherwise, the client can lose its locks before
+ * it finds the new address.
  */
 public final class ClientOptions {
   private static final int HOST_NAME_BYTES_MAX = 256;

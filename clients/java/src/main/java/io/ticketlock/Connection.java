@@ -212,7 +212,7 @@ final class Connection implements Transport.Listener {
 
   private void deliver(SessionResponse message) {
     if (message.hasWelcome()) {
-      shareStore(message.getWelcome().getStoreId());
+      SeenStores.remember(servers.current(), attempt.cacheEntry, message.getWelcome().getStoreId());
     }
 
     if (message.getTurnNotice() && JvmShutdown.hasBegun()) {
@@ -247,13 +247,6 @@ final class Connection implements Transport.Listener {
 
   private boolean isExpectedStore(ByteString id) {
     return session.knowsStore() ? session.isKnownStore(id) : id.equals(attempt.seenStore);
-  }
-
-  /** Tells the other clients in this JVM which store the attempt reached. */
-  private void shareStore(ByteString id) {
-    Endpoint server = servers.current();
-    SeenStores.remember(server, attempt.cacheEntry, id);
-    CaseProbe.of(attempt.route.peer(server).host()).onWelcome(attempt.address, id);
   }
 
   /**
@@ -506,7 +499,7 @@ final class Connection implements Transport.Listener {
     HostLookup lookup = attempt.lookup;
     attempt.cacheEntry = lookup.cacheEntry();
     attempt.seenStore =
-        lookup.mayBeCached ? SeenStores.find(servers.current(), attempt.cacheEntry) : null;
+        session.knowsStore() ? null : SeenStores.find(servers.current(), attempt.cacheEntry);
     boolean knowsStore = session.knowsStore() || attempt.seenStore != null;
     Verdict verdict = search.judge(servers.current(), attempt, knowsStore, now);
     if (verdict == Verdict.WAIT) {
@@ -522,12 +515,12 @@ final class Connection implements Transport.Listener {
       return;
     }
 
-    boolean checksStore = verdict == Verdict.REMEMBERED;
-    if (checksStore) {
+    attempt.hasResolved = lookup.resolves(now);
+    if (verdict == Verdict.REMEMBERED) {
       attempt.lookupProblem = lookup.problem();
     }
     int port = attempt.route.peer(servers.current()).port();
-    attempt.addresses.addAll(servers.inOrder(lookup.addresses(port, checksStore)));
+    attempt.addresses.addAll(servers.inOrder(lookup.addresses(port)));
     limitTunnel();
     open();
   }
@@ -544,7 +537,6 @@ final class Connection implements Transport.Listener {
       connectNanos = ADDRESS_NANOS;
     }
     servers.onTried(address);
-    attempt.address = address.getAddress();
     if (settings.token.function == null) {
       reloadTokenForAttempt();
     }
@@ -595,9 +587,12 @@ final class Connection implements Transport.Listener {
 
   private void fail(TicketlockException cause, boolean keepsServer) {
     TicketlockException error = cause;
-    if (attempt.lookupProblem != null) {
-      // The remembered address may now belong to an unrelated server, so trust neither its
-      // rejection nor its redirect.
+    if (attempt.lookupProblem != null
+        && (!attempt.hasResolved || cause instanceof UnavailableException)) {
+      // The remembered address may now belong to an unrelated server, so do not trust its redirect.
+      // Its rejection only counts while DNS works: most lookups then hit the JVM's cache, which
+      // must
+      // not disguise an invalid access token as an outage.
       String reason = cause instanceof UnavailableException ? cause.reason() : "UNAVAILABLE";
       error =
           new UnavailableException(

@@ -1,12 +1,11 @@
 package io.ticketlock;
 
-import io.ticketlock.Resolver.Answer;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.net.UnknownHostException;
 import java.util.ArrayList;
-import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Set;
+import java.util.Objects;
 import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
 
@@ -22,8 +21,8 @@ final class HostLookup {
    */
   private static final long PROMPT_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
 
-  /** A lookup that has been running this long no longer keeps a new one from starting. */
-  private static final long REPLACE_NANOS = TimeUnit.SECONDS.toNanos(10);
+  /** How long an entry of the JVM's DNS cache counts as fresh after its first appearance. */
+  private static final long FRESH_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   /** When the last successful result arrived, or 0. */
   long answeredAt;
@@ -31,42 +30,41 @@ final class HostLookup {
   /** No newer result can be expected before this time, given how long lookups have taken. */
   long latestUntil;
 
-  /** The last result may have come from the JVM's DNS cache. */
-  boolean mayBeCached;
+  /** The last result is an entry of the JVM's DNS cache that is no longer fresh. */
+  boolean mayBeStale;
 
   private final Loop loop;
   private final String host;
-  private final Resolver resolver;
+
+  /** True if the host is an IP address or {@code localhost}, and so needs no DNS. */
+  private final boolean isFixed;
+
   private List<InetAddress> addresses = List.of();
 
-  /** See {@link Answer#candidates}. */
-  private List<InetAddress> candidates = List.of();
+  /** When the current {@link #cacheEntry} first appeared. */
+  private long entrySeenAt;
 
   /** Why the last lookup failed. */
-  private String failure = "";
+  private String failure = "the JVM has cached a failure (networkaddress.cache.negative.ttl)";
 
   /** The last completed lookup found addresses. */
   private boolean hasSucceeded;
 
-  /** When the newest lookup started, or {@link Clock#NEVER} if it is not running. */
+  /** When the running lookup started, or {@link Clock#NEVER} if there is none. */
   private long runningSince = Clock.NEVER;
-
-  /** When the lookup that produced {@link #addresses} started. */
-  private long knownAsOf;
 
   HostLookup(Loop loop, String host) {
     this.loop = loop;
     this.host = host;
-    resolver = new Resolver(host);
+    isFixed = host.matches("(?i)localhost|\\[.*|[\\d.]+");
   }
 
-  /** Starts a lookup unless a recent one is running. Each result triggers a step of the loop. */
+  /** Starts a lookup unless one is running. Each result triggers a step of the loop. */
   void refresh(long now) {
-    if (!isRunning() || now - runningSince > REPLACE_NANOS) {
-      List<InetAddress> previous = addresses;
+    if (!isRunning()) {
       runningSince = now;
-      if (!Threads.tryStart(() -> lookUp(now, previous), "ticketlock-lookup")) {
-        loop.post(() -> onResult(now, Answer.failed(Threads.LIMIT_REACHED)));
+      if (!Threads.tryStart(this::lookUp, "ticketlock-lookup")) {
+        loop.post(() -> onFailure(Threads.LIMIT_REACHED));
       }
     }
   }
@@ -76,7 +74,7 @@ final class HostLookup {
   }
 
   boolean isSlow(long now) {
-    return !resolver.isFixed && isRunning() && now - runningSince >= PROMPT_NANOS;
+    return !isFixed && isRunning() && now - runningSince >= PROMPT_NANOS;
   }
 
   /** True if the last lookup succeeded and no newer one is slow. */
@@ -90,25 +88,16 @@ final class HostLookup {
 
   /**
    * Returns an object whose identity stands for the JVM's DNS cache entry behind the last result,
-   * or null if there are no addresses.
+   * or null if the host has no addresses from DNS. The JVM returns the same objects until an entry
+   * expires.
    */
   InetAddress cacheEntry() {
-    return hasAddresses() ? addresses.get(0) : null;
+    return hasAddresses() && !isFixed ? addresses.get(0) : null;
   }
 
-  boolean hasCandidates() {
-    return !candidates.isEmpty();
-  }
-
-  /** Returns the addresses to try, including the candidates if the caller checks the store ID. */
-  List<InetSocketAddress> addresses(int port, boolean checksStore) {
-    Set<InetAddress> usable = new LinkedHashSet<>(addresses);
-    if (checksStore) {
-      usable.addAll(candidates);
-    }
-
+  List<InetSocketAddress> addresses(int port) {
     List<InetSocketAddress> result = new ArrayList<>();
-    for (InetAddress address : usable) {
+    for (InetAddress address : addresses) {
       // Drop the hostname: gRPC rejects an address whose hostname contains an underscore.
       result.add(new InetSocketAddress(address.getHostAddress(), port));
     }
@@ -117,41 +106,45 @@ final class HostLookup {
 
   /** Describes why an attempt has no fresh DNS result. */
   String problem() {
-    return "DNS resolution of "
-        + host
-        + (isRunning() ? " is still pending" : " failed: " + failure);
+    String subject = "DNS resolution of " + host;
+    if (isRunning()) {
+      return subject + " is still pending";
+    }
+    return hasSucceeded
+        ? subject + " was answered from the JVM's cache (networkaddress.cache.ttl)"
+        : subject + " failed: " + failure;
   }
 
   /** Runs on its own thread. */
-  private void lookUp(long started, List<InetAddress> previous) {
+  private void lookUp() {
     try {
-      Answer answer = resolver.resolve(previous);
-      loop.post(() -> onResult(started, answer));
-    } catch (RuntimeException error) {
-      loop.post(() -> onResult(started, Answer.failed(error)));
+      List<InetAddress> found = List.of(InetAddress.getAllByName(host));
+      loop.post(() -> onAddresses(found));
+    } catch (UnknownHostException | RuntimeException error) {
+      loop.post(() -> onFailure(Objects.requireNonNullElse(error.getMessage(), error.toString())));
     }
   }
 
-  private void onResult(long started, Answer answer) {
-    if (started == runningSince) {
-      runningSince = Clock.NEVER;
-    }
-    if (started < knownAsOf) {
-      return;
-    }
+  private void onAddresses(List<InetAddress> found) {
+    answeredAt = Clock.now();
+    latestUntil = Math.max(latestUntil, answeredAt + (answeredAt - runningSince));
+    runningSince = Clock.NEVER;
+    hasSucceeded = true;
 
-    failure = answer.problem().replaceFirst("(?i)^" + Pattern.quote(host) + ": ", "");
-    hasSucceeded = !answer.hasFailed();
-    // Keep the addresses after a failure: glibc can report a DNS outage as "no such name".
-    if (hasSucceeded) {
-      knownAsOf = started;
-      addresses = answer.addresses();
-      candidates = answer.candidates();
-      mayBeCached = answer.mayBeCached();
-      answeredAt = Clock.now();
-      latestUntil = Math.max(latestUntil, answeredAt + (answeredAt - started));
-    } else if (!answer.candidates().isEmpty()) {
-      candidates = answer.candidates();
+    if (found.get(0) != cacheEntry()) {
+      entrySeenAt = answeredAt;
+    }
+    mayBeStale = answeredAt - entrySeenAt > FRESH_NANOS;
+    addresses = found;
+  }
+
+  /** Keeps the addresses, because glibc can report a DNS outage as "no such name". */
+  private void onFailure(String message) {
+    runningSince = Clock.NEVER;
+    hasSucceeded = false;
+    // When the JVM repeats a failure from its cache, the message is only the hostname.
+    if (!message.equals(host)) {
+      failure = message.replaceFirst("^" + Pattern.quote(host) + ": ", "");
     }
   }
 }

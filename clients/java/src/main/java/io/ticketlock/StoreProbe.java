@@ -60,7 +60,7 @@ final class StoreProbe implements Transport.Listener {
   void step() {
     if (lookup != null && !lookup.isRunning()) {
       if (lookup.resolves(Clock.now())) {
-        addresses.addAll(lookup.addresses(route.peer(endpoint).port(), false));
+        addresses.addAll(lookup.addresses(route.peer(endpoint).port()));
       }
       lookup = null;
       tryNext();

@@ -23,10 +23,8 @@ import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
@@ -103,6 +101,7 @@ class ConnectionsIT extends WithServers {
     assertTrue(connect("locks.test" + port).lock("k").release());
   }
 
+  /** test_client_java.py shortens the JVM's DNS cache, as the README advises. */
   @Test
   void aLockSurvivesANewAddressOfItsServer() throws Exception {
     InetAddress[] addresses = InetAddress.getAllByName("locks.test");
@@ -118,8 +117,6 @@ class ConnectionsIT extends WithServers {
     serve("--store file:store --listen " + after + port);
     setAddress("new.test", after);
     assertTrue(lock.release());
-    // The application still has its cache, which test_client_java.py tells never to forget.
-    assertEquals(addresses[0], InetAddress.getByName("new.test"));
   }
 
   @Test
@@ -300,22 +297,9 @@ class ConnectionsIT extends WithServers {
     Path hosts = Path.of(System.getProperty("jdk.net.hosts.file"));
     List<String> lines = new ArrayList<>(Files.readAllLines(hosts));
     lines.removeIf(line -> line.contains(" " + name));
-    lines.add(address + " " + String.join(" ", spellings(name)));
+    lines.add(address + " " + name);
     Path next = Files.write(hosts.resolveSibling("next-hosts"), lines);
     Files.move(next, hosts, StandardCopyOption.ATOMIC_MOVE);
-  }
-
-  /** Unlike the resolver of a system, the JVM needs the exact spelling in its file of hosts. */
-  private static Set<String> spellings(String name) {
-    if (name.isEmpty()) {
-      return Set.of("");
-    }
-    Set<String> spellings = new HashSet<>();
-    for (String rest : spellings(name.substring(1))) {
-      spellings.add(name.charAt(0) + rest);
-      spellings.add(Character.toUpperCase(name.charAt(0)) + rest);
-    }
-    return spellings;
   }
 
   private void hang(Server server) throws Exception {
