@@ -45,7 +45,7 @@ type chainedRequest struct {
 
 // chainRoom returns the maximum number of requests in a new chain, or 0 if the session cannot send a chain now.
 func (s *session) chainRoom() int {
-	if !s.welcomed || !s.supportsChains {
+	if !s.welcomed {
 		return 0
 	}
 	room := s.ticketsMax - len(s.tickets)
@@ -68,7 +68,7 @@ func (s *session) lockChain(tickets []*ticket) *chain {
 }
 
 // settleChains settles every open chain when the stream is lost. Call it before forgetStream. A chained request is never sent on the next
-// stream, because that server may ignore the if_granted condition.
+// stream, because its if_granted condition refers to a call on the lost one.
 func (s *session) settleChains(now time.Duration) {
 	for t := range s.tickets {
 		if m := t.inChain; m != nil && t.isWanted() && !m.chain.hasFallenBack() {

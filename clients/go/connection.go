@@ -384,7 +384,15 @@ func (c *connection) read(l *link) error {
 			return token.explain(err)
 		}
 		if message.Welcome != nil {
-			// Order: compare the stores before the session sees the Welcome, which makes it send its lock requests.
+			// Order: check the version and compare the stores before the session sees the Welcome, which makes it send its calls.
+			if message.Welcome.Store == "" {
+				tooOld := serverTooOld(l.endpoint)
+				c.update(l, func(time.Duration) {
+					c.keepPath(l)
+					c.fail(tooOld, false)
+				})
+				return tooOld
+			}
 			if conflict := c.compareStores(l, message.Welcome, token); conflict != nil {
 				c.update(l, func(time.Duration) {
 					c.keepPath(l)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -18,7 +19,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+
+	pb "ticketlock/v1"
 )
 
 // newCertificate creates or replaces the self-signed certificate that servers and clients both present and trust. It returns the file paths
@@ -74,6 +78,44 @@ func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
 	check(t, identity(), "first")
 	must(0, os.WriteFile(file, []byte(second), 0o600))
 	check(t, eventually(func() bool { return identity() == "second" }), true)
+}
+
+// oldServer sends a Welcome without a store, and implements no other call.
+type oldServer struct {
+	pb.UnimplementedLockServiceServer
+	sessions atomic.Int32
+}
+
+func (s *oldServer) Session(stream pb.LockService_SessionServer) error {
+	s.sessions.Add(1)
+	if err := stream.Send(&pb.SessionResponse{Number: 1, Welcome: &pb.Welcome{}}); err != nil {
+		return err
+	}
+	<-stream.Context().Done()
+	return nil
+}
+
+func TestServerThatIsTooOldGetsNoCall(t *testing.T) {
+	t.Parallel()
+	old := &oldServer{}
+	server := grpc.NewServer()
+	pb.RegisterLockServiceServer(server, old)
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(server.Stop)
+	address := listener.Addr().String()
+	client := newTestClient(t, ClientOptions{Endpoints: address})
+
+	results := []error{
+		errorOf(client.Lock(background, "k", LockOptions{})),
+		errorOf(client.Get(background, "k")),
+		errorOf(client.UnlockToken(background, "k", 1)),
+	}
+	for _, err := range results {
+		check(t, reasonOf(err), "SERVER_TOO_OLD")
+		checkCause(t, err, address, "upgrade the server")
+	}
+	check(t, int(old.sessions.Load()), len(results))
 }
 
 func TestNextAddressOfANameFollowsAServerThatHangs(t *testing.T) {

@@ -110,6 +110,11 @@ func invalidTTL(ttl time.Duration) *Error {
 	return invalid("ttl", "ttl", fmt.Sprintf("%s is out of range; by default, the server allows 100 ms to 24 h", ttl))
 }
 
+func serverTooOld(endpoint string) *Error {
+	message := "the server at " + hostAndPort(endpoint) + " is too old for this client; upgrade the server to 0.12.0 or later"
+	return newError(codes.FailedPrecondition, "SERVER_TOO_OLD", message, nil)
+}
+
 func newError(code codes.Code, reason, message string, metadata map[string]string) *Error {
 	values := url.Values{}
 	for name, value := range metadata {

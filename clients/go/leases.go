@@ -246,10 +246,5 @@ func (s *session) giveUp(t *ticket, now time.Duration) {
 
 // abandonment returns the unlock call for a lock that the client has given up.
 func (t *ticket) abandonment() *call {
-	c := &call{kind: unlockCall, ticket: t, token: t.token, unservedSince: never}
-	if t.options.LockDelay != 0 {
-		// Servers up to version 0.2 ignore `abandoned` and would skip the lock delay. This outcome makes them reject the unlock instead.
-		c.outcome = &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_LOST}
-	}
-	return c
+	return &call{kind: unlockCall, ticket: t, token: t.token, unservedSince: never}
 }

@@ -126,7 +126,7 @@ func TestExpiredLockIsAbandonedAfterTheLeaseOfTheServer(t *testing.T) {
 	m.runFor(2 * second)
 	unlock := m.onlyCall().GetUnlock()
 	check(t, unlock.Abandoned, true)
-	check(t, unlock.Outcome.Status, pb.OutcomeStatus_OUTCOME_STATUS_LOST)
+	check(t, unlock.Outcome == nil, true)
 }
 
 func TestEndOfMaxHoldDoesNotBlameTheServer(t *testing.T) {

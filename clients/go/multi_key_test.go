@@ -59,8 +59,6 @@ func TestWithLocksOnlyChainsPlainRequests(t *testing.T) {
 	check(t, length(keys, LockOptions{}), 6)
 	change(func() { session.outbox.batchBytes = 200 })
 	check(t, length(keys, LockOptions{}), 2)
-	change(func() { session.supportsChains = false })
-	check(t, length(keys, LockOptions{}), 0)
 }
 
 func awaitUnlocksOf(t *testing.T, client *Client) {

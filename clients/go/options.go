@@ -228,9 +228,6 @@ func (o *LockOptions) mode() pb.LockMode {
 		return pb.LockMode_LOCK_MODE_SHARED
 	} else if o.Permits != 0 {
 		return pb.LockMode_LOCK_MODE_PERMITS
-	} else if o.dependsOnRuns() {
-		// An older server rejects this mode, instead of silently ignoring Once and Sequence.
-		return pb.LockMode_LOCK_MODE_EXCLUSIVE_JOB
 	}
 	return pb.LockMode_LOCK_MODE_UNSPECIFIED
 }

@@ -14,8 +14,7 @@ const (
 	// each other until both have read a new assignment.
 	hopsMax  = 8
 	hopDelay = 200 * time.Millisecond
-	// Bounds the route cache. A store has at most 1,000 prefixes, but older servers do not report the prefix, so each key then needs its
-	// own entry.
+	// Bounds the route cache. A store has at most 1,000 prefixes, but reassignments can leave stale routes behind.
 	routesMax = 4096
 )
 

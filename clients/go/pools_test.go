@@ -10,10 +10,6 @@ import (
 	"regexp"
 	"testing"
 	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
-
-	pb "ticketlock/v1"
 )
 
 func (p *process) operate(arguments ...string) {
@@ -66,14 +62,6 @@ func TestMembersAreACopyAndReachAReentry(t *testing.T) {
 	inner := must(client.Lock(lock.Context(), "k", LockOptions{Permits: 2, Reentrant: true}))
 	check(t, inner.Members(), []string{"a", "b"})
 	check(t, must(client.Lock(background, "other", LockOptions{})).Members(), nil)
-}
-
-func TestTheOneMemberOfAnOlderServerIsTheListOfMembers(t *testing.T) {
-	m := newMachine(t)
-	request := m.request("k", LockOptions{Permits: 2})
-	grant := &pb.Granted{FencingToken: 7, Ttl: durationpb.New(30 * second), Member: "a"}
-	m.answer(m.onlyCall(), &pb.SessionEvent{Event: &pb.SessionEvent_Granted{Granted: grant}})
-	check(t, request.members, []string{"a"})
 }
 
 func TestFreezeIsNamedInARefusal(t *testing.T) {

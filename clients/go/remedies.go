@@ -15,7 +15,7 @@ const (
 	useHTTPS = "if the server uses TLS, use an https:// endpoint"
 	// With TLS 1.3, a server rejects a client certificate after the client has completed its handshake.
 	seeServerLog = `if the server uses mutual TLS, search its log for "client certificate rejected"`
-	// In released server versions, this message suffix is the only sign that a call had no access token.
+	// This message suffix is the only sign that a call had no access token.
 	anonymousSuffix = "clients without a token are anonymous"
 )
 

@@ -193,10 +193,6 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 	t.previousOutcome = grant.PreviousOutcome
 	t.slot = grant.GetSlot()
 	t.members = grant.Members
-	if len(t.members) == 0 && grant.Member != "" {
-		// Older servers report only a single pool member.
-		t.members = []string{grant.Member}
-	}
 	// A grant needs an acknowledgment unless it is final or is the immediate response to the first attempt.
 	if event.IsFinalGrant {
 		s.confirmFinalGrant(t, event.AsOf, length, now)
@@ -225,7 +221,7 @@ func (s *session) handOver(t *ticket, now time.Duration) {
 func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
 	switch body := event.Event.(type) {
 	case *pb.SessionEvent_Error:
-		if err := s.noteIfStandby(t.failure(body.Error)); t.isWanted() {
+		if err := s.noteIfStandby(fromEvent(body.Error)); t.isWanted() {
 			s.onLockError(t, c != nil && c.firstAttempt, err, now)
 		} else if t.phase == detached {
 			s.remove(t)

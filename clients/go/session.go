@@ -66,7 +66,6 @@ type session struct {
 	streams                              uint64
 	lastSent, lastReceived               uint64
 	welcomed, needsHello, needsHeartbeat bool
-	supportsChains                       bool
 	// The server has sent a turn notice since the client's last message.
 	hasTurnNotice bool
 	// The send times of the latest messages, as a ring buffer indexed by message number.
@@ -286,7 +285,6 @@ func (s *session) onUnaryResult(c *call, response any, err *Error, now time.Dura
 func (s *session) onWelcome(welcome *pb.Welcome) {
 	storeChanged := s.storeID != nil && !bytes.Equal(s.storeID, welcome.StoreId)
 	s.welcomed = true
-	s.supportsChains = welcome.SupportsIfGranted
 	s.storeID = welcome.StoreId
 	s.problem = nil
 	s.slowLookup = nil

@@ -267,16 +267,6 @@ func TestSessionQueuesAgainWithASequence(t *testing.T) {
 	check(t, []string{r.take(), m.summary()}, []string{"queued", "lock k"})
 }
 
-func TestSessionReportsAServerThatIsTooOldForJobs(t *testing.T) {
-	m := newMachine(t)
-	r := m.request("k", LockOptions{Once: proto.String("monday")})
-	call := m.onlyCall()
-	check(t, call.GetLock().Mode, pb.LockMode_LOCK_MODE_EXCLUSIVE_JOB)
-	refusal := &pb.SessionError{Code: 3, Reason: "INVALID_MODE"}
-	m.answer(call, &pb.SessionEvent{Event: &pb.SessionEvent_Error{Error: refusal}})
-	check(t, r.take(), "answer UNIMPLEMENTED")
-}
-
 func TestSessionDoesNotAssumeTheSuccessOfAJob(t *testing.T) {
 	for isJob, want := range map[bool]string{false: "ended ok", true: "ended UNAVAILABLE"} {
 		m := newMachine(t)
@@ -443,7 +433,7 @@ func TestSessionContinuesOnANewStream(t *testing.T) {
 }
 
 func TestSessionOnlyLetsARetriedUnlockFindItsLockReleased(t *testing.T) {
-	for isRepeated, want := range map[bool]string{false: "ended UNLOCKED", true: "ended ok"} {
+	for isRepeated, want := range map[bool]string{false: "ended DISCONNECTED", true: "ended ok"} {
 		m := newMachine(t)
 		r, _ := m.hold("k", LockOptions{})
 		m.unlock(&r.ticket, nil, m.now)
@@ -453,7 +443,9 @@ func TestSessionOnlyLetsARetriedUnlockFindItsLockReleased(t *testing.T) {
 			m.open("store", 10)
 			call = m.onlyCall()
 		}
-		m.answer(call, unlockEvent(pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED))
+		event := unlockEvent(pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED)
+		event.GetUnlock().ReleasedBy = pb.ReleasedBy_RELEASED_BY_UNKNOWN
+		m.answer(call, event)
 		check(t, r.take(), want)
 	}
 }
@@ -466,16 +458,6 @@ func TestSessionLeavesAServerThatHasBecomeAStandby(t *testing.T) {
 	m.open("store", 10)
 	m.runFor(retryDelay)
 	check(t, r.take()+m.summary(), "lock k")
-}
-
-func TestSessionBlamesNoOtherProgramForAForgottenLock(t *testing.T) {
-	m := newMachine(t)
-	r, _ := m.hold("k", LockOptions{})
-	m.unlock(&r.ticket, nil, m.now)
-	event := unlockEvent(pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED)
-	event.GetUnlock().ReleasedBy = pb.ReleasedBy_RELEASED_BY_UNKNOWN
-	m.answer(m.onlyCall(), event)
-	check(t, r.take(), "ended DISCONNECTED")
 }
 
 func TestSessionKeepsItsRequestsWhileItFindsTheLimitOfMessages(t *testing.T) {

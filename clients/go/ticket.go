@@ -369,14 +369,6 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 	return t.notAcquired(reason, cause)
 }
 
-// failure converts the error event of a lock call into the error for the caller.
-func (t *ticket) failure(event *pb.SessionError) *Error {
-	if event.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
-		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for the once and sequence options; upgrade the server"}
-	}
-	return fromEvent(event)
-}
-
 type callKind uint8
 
 const (
@@ -493,11 +485,8 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 		loss := t.expired(problem)
 		loss.isForgotten = true
 		return loss
-	case c.firstAttempt && response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_UNKNOWN:
-		return t.forgotten()
 	case c.firstAttempt:
-		// Servers up to version 0.4 do not report who released a lock.
-		return t.unlockedByOther()
+		return t.forgotten()
 	case t.options.isJobSuccess(c.outcome):
 		// An earlier attempt probably released the lock, but the response does not prove it.
 		return unavailable("lock " + t.key + " is no longer held, but no server acknowledged the job's success; the job may run again")

@@ -6,12 +6,6 @@ from gitlab_runner import Docker, Kubernetes, OlderShell, Shell, Su
 from gitlab_runs import ONE_JOB, SEVERAL_JOBS, GitlabCiLocalRun, GitlabModelRun
 from project import KEY, Run
 
-# Lets the program reject an option, as the release 0.4.0 does.
-WITHOUT_SKIP_FILE = """ticketlock() {
-    case $* in *--skip-file*) return 64 ;; esac
-    command ticketlock "$@"
-}"""
-
 
 class GitlabCiLocalTest(cases.EmulatorCases):
     guide = cases.GITLAB_PAGE
@@ -103,9 +97,9 @@ class BashModelTest(cases.SignalCases):
         self.assertNotIn(self.token, run.log)
         self.assertNotIn(self.invitation, run.log)
 
-    def test_a_program_without_invitations_is_refused(self) -> None:
+    def test_a_program_that_rejects_an_option_needs_an_upgrade(self) -> None:
         run = self.start("v1", Changes(before="ticketlock() { return 64; }"))
-        self.check_red(run, "Ticketlock: TICKETLOCK_INVITATION")
+        self.check_red(run, "upgrade the ticketlock CLI")
 
     def test_a_retry_in_the_same_pipeline_is_skipped_if_it_is_done(self) -> None:
         changes = Changes({"once": "today"}, variables={"CI_PIPELINE_ID": "7"})
@@ -127,10 +121,10 @@ class BashModelTest(cases.SignalCases):
         for _ in range(2):
             self.check_green(self.start("v1", Changes({"once": "none"})))
 
-    def test_the_program_needs_no_skip_file(self) -> None:
-        changes = Changes(before=WITHOUT_SKIP_FILE, variables={"CI_PIPELINE_ID": "7"})
+    def test_only_another_pipeline_can_skip_a_queued_job(self) -> None:
+        changes = Changes(variables={"CI_PIPELINE_ID": "7"})
         self.operator(f"ticketlock freeze {KEY} --for 1h --reason test")
-        older = self.start_and_queue("v1", Changes(before=WITHOUT_SKIP_FILE))
+        older = self.start_and_queue("v1")
         first_of_matrix = self.start("v2", changes)
         self.check_skipped(older)
 

@@ -76,17 +76,11 @@
 {{- if .Values.database.url -}}
   {{- /*
   After each exit, Kubernetes would pause longer, up to five minutes. It starts again with a short pause if the container has run for ten
-  minutes. This is a variable, because older images would refuse the option.
+  minutes. This is a variable rather than an argument, so that `env` and `settings` can override it.
   */ -}}
   {{- $entries = append $entries (dict "name" "TICKETLOCK_WAIT_FOR_STORE" "value" "15m") -}}
 {{- end -}}
-{{- $entries = concat $entries (.Values.env | default list) -}}
-{{- /* A patch that removes one of two entries with the same name removes both. So a release that has such entries keeps them. */ -}}
-{{- if include "ticketlock.repeatsVariables" . -}}
-  {{- toYaml $entries -}}
-{{- else -}}
-  {{- include "ticketlock.uniqueVariables" $entries -}}
-{{- end -}}
+{{- include "ticketlock.uniqueVariables" (concat $entries (.Values.env | default list)) -}}
 {{- end -}}
 
 {{/*
@@ -102,17 +96,6 @@ occurs twice. POD_NAME stays first, because a variable can only refer to earlier
 {{- end -}}
 {{- range prepend (without $names "POD_NAME") "POD_NAME" }}
 - {{ get $byName . | toJson }}
-{{- end -}}
-{{- end -}}
-
-{{/* Is not empty if the installed StatefulSet has two variables with the same name. */}}
-{{- define "ticketlock.repeatsVariables" -}}
-{{- with include "ticketlock.installed" . | fromJson -}}
-  {{- $names := list -}}
-  {{- range (first .spec.template.spec.containers).env -}}
-    {{- if has .name $names }}true{{ end -}}
-    {{- $names = append $names .name -}}
-  {{- end -}}
 {{- end -}}
 {{- end -}}
 

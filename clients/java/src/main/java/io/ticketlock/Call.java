@@ -2,7 +2,6 @@ package io.ticketlock;
 
 import com.google.protobuf.Message;
 import io.ticketlock.Ticket.Phase;
-import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.SessionCall;
@@ -76,10 +75,6 @@ final class Call {
     LockRequest.Builder request =
         ticket.terms.toBuilder().setKey(ticket.key).setRequestId(ticket.requestId);
     request.setQueuesAgain(ticket.offersToQueueAgain());
-    if (Messages.dependsOnRuns(ticket.terms)) {
-      // An older server would ignore the job options. This mode makes it reject the request.
-      request.setMode(LockMode.LOCK_MODE_EXCLUSIVE_JOB);
-    }
 
     for (Ticket outer : ticket.enclosing) {
       if (outer.isWanted()) {

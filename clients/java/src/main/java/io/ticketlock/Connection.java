@@ -170,6 +170,16 @@ final class Connection implements Transport.Listener {
     }
     attempt.lookupProblem = null;
 
+    // Order: the session sends no call before its welcome, so such a server never receives one.
+    if (message.hasWelcome() && message.getWelcome().getStore().isEmpty()) {
+      String text =
+          "the server at %s is too old for this client; upgrade the server to 0.12.0 or later";
+      fail(
+          new TicketlockException("SERVER_TOO_OLD", text.formatted(servers.current().authority())),
+          false);
+      return;
+    }
+
     // Order: compare the stores before the session sees its first welcome and sends its requests.
     if (message.hasWelcome() && !session.knowsStore()) {
       List<Endpoint> others = StoreCheck.endpointsToCheck(servers, message.getWelcome());

@@ -11,10 +11,7 @@ final class Partitions {
   private static final int HOPS_MAX = 8;
   private static final long HOP_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
 
-  /**
-   * A store has at most 1,000 prefixes, but older servers do not report the prefix, so each key
-   * then needs its own entry.
-   */
+  /** A store has at most 1,000 prefixes, but reassignments can leave stale routes behind. */
   private static final int ROUTES_MAX = 4_096;
 
   private final Settings settings;

@@ -18,7 +18,7 @@ final class Remedies {
   private static final String SEE_SERVER_LOG =
       "if the server uses mutual TLS, search its log for \"client certificate rejected\"";
 
-  /** Released servers indicate a missing access token only through this message suffix. */
+  /** The server indicates a missing access token only through this message suffix. */
   private static final String ANONYMOUS = "clients without a token are anonymous";
 
   private Remedies() {}

@@ -7,7 +7,6 @@ import io.ticketlock.v1.Attach;
 import io.ticketlock.v1.AttachMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Outcome;
-import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.UnlockRequest;
 import java.time.Duration;
@@ -402,11 +401,6 @@ final class Requests {
   void giveUp(Ticket ticket) {
     LockLostException error = ticket.expiry(problem, ticket.stall);
     UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);
-    if (Messages.nanos(ticket.terms.getLockDelay()) > 0) {
-      // Servers up to version 0.2 ignore `abandoned` and would skip the lock delay. This outcome
-      // makes them reject the unlock instead.
-      request.setOutcome(Outcome.newBuilder().setStatus(OutcomeStatus.OUTCOME_STATUS_LOST));
-    }
     ticket.phase = Phase.GIVEN_UP;
     leases.exclude(ticket);
     outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);

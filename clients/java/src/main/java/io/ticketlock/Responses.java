@@ -149,10 +149,6 @@ final class Responses {
     ticket.previousOutcome = granted.getPreviousOutcome();
     ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
     ticket.members = List.copyOf(granted.getMembersList());
-    if (ticket.members.isEmpty() && !granted.getMember().isEmpty()) {
-      // Older servers report only a single pool member.
-      ticket.members = List.of(granted.getMember());
-    }
     // A grant needs no acknowledgment only if it is final, or the immediate response to the first
     // attempt.
     if (event.getIsFinalGrant()) {
@@ -182,7 +178,7 @@ final class Responses {
 
   private void onLastEvent(Ticket ticket, Call call, SessionEvent event, long now) {
     if (event.hasError() && ticket.isWanted()) {
-      onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
+      onLockError(ticket, call != null && call.attempts == 1, error(event), now);
     } else if (event.hasLost()) {
       requests.loseOrQueueAgain(ticket, ticket.loss(event.getLost()), now);
     } else if (event.hasUnlocked()) {

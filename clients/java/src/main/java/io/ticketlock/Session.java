@@ -89,12 +89,6 @@ final class Session {
 
   private boolean answersTurnNotices = true;
 
-  /**
-   * True if the current stream's {@code Welcome} advertised chained requests. Other servers would
-   * ignore their {@code if_granted} conditions.
-   */
-  private boolean supportsChains;
-
   /** When the outstanding heartbeat was sent, or {@link Clock#NEVER} if there is none. */
   private long heartbeatSent = Clock.NEVER;
 
@@ -120,11 +114,11 @@ final class Session {
   }
 
   /**
-   * Starts a chain whose head is the request that was just made. Returns null unless the current
-   * stream supports chains.
+   * Starts a chain whose head is the request that was just made. Returns null unless a stream has
+   * been welcomed.
    */
   Chain beginChain(Ticket head) {
-    return supportsChains ? new Chain(requests, responses, outbox, head) : null;
+    return requests.isWelcomed ? new Chain(requests, responses, outbox, head) : null;
   }
 
   /** See {@link Requests#unlock}. */
@@ -447,7 +441,6 @@ final class Session {
 
   private void resetStream() {
     requests.isWelcomed = false;
-    supportsChains = false;
     needsHello = false;
     needsHeartbeat = false;
     responses.failure = null;
@@ -498,7 +491,6 @@ final class Session {
   private void onWelcome(Welcome welcome) {
     boolean isNewStore = knowsStore() && !isKnownStore(welcome.getStoreId());
     requests.isWelcomed = true;
-    supportsChains = welcome.getSupportsIfGranted();
     outage = null;
     storeId = welcome.getStoreId();
     requests.problem = Requests.NO_RESPONSE;

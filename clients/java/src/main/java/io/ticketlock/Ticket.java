@@ -388,19 +388,6 @@ final class Ticket {
   }
 
   /**
-   * Translates the {@code INVALID_MODE} with which an older server rejects the job lock mode into
-   * an error that asks for an upgrade. Returns other errors unchanged.
-   */
-  TicketlockException explain(TicketlockException error) {
-    boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
-    return isTooOld
-        ? new TicketlockException(
-            "UNIMPLEMENTED",
-            "the server is too old for the once and sequence options; upgrade the server")
-        : error;
-  }
-
-  /**
    * Interprets an unlock response. Returns an error if the lock was lost before the unlock, or if a
    * job's success may not have been recorded. Otherwise returns null.
    */
@@ -422,13 +409,8 @@ final class Ticket {
     if (call.started >= deadline) {
       return forgotten(expiryReason, "was lost" + lossCause(expiryReason));
     }
-    if (call.attempts <= 1 && response.getReleasedBy() == ReleasedBy.RELEASED_BY_UNKNOWN) {
-      return forgotten();
-    }
     if (call.attempts <= 1) {
-      // Servers up to version 0.4 do not report who released a lock. This was the first attempt, so
-      // a different call must have released it.
-      return unlockedByOther();
+      return forgotten();
     }
     // An earlier attempt, whose response was lost, may have released the lock.
     if (Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {

@@ -168,12 +168,11 @@ class ChainTest extends ScriptedSession {
   }
 
   @Test
-  void anEarlierServerGetsNoChain() {
+  void aChainIsNotResentAfterALostStream() {
     begin(new LockOptions());
     session.onStreamLost(BROKEN, now);
     assertNull(session.beginChain(members.get(0)));
-    open("store", 10_000, false);
-    assertNull(session.beginChain(members.get(0)));
+    open("store", 10_000);
     assertEquals("a", onlyCall().getLock().getKey());
     assertEquals(List.of("b leftout", "c leftout"), events());
   }

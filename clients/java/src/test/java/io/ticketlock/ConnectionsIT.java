@@ -5,11 +5,18 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.StreamObserver;
+import io.ticketlock.v1.LockServiceGrpc;
 import io.ticketlock.v1.SessionError;
+import io.ticketlock.v1.SessionRequest;
+import io.ticketlock.v1.SessionResponse;
+import io.ticketlock.v1.Welcome;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.Authenticator;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.PasswordAuthentication;
 import java.net.Proxy;
 import java.net.ProxySelector;
@@ -28,7 +35,9 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.parallel.ResourceLock;
 
 /**
@@ -89,6 +98,55 @@ class ConnectionsIT extends WithServers {
             })
         .get();
     assertTrue(client.withLock("k", owner).startsWith("second"));
+  }
+
+  @Test
+  void aServerThatIsTooOldGetsNoCall() throws Exception {
+    AtomicInteger sessions = new AtomicInteger();
+    LockServiceGrpc.LockServiceImplBase service =
+        new LockServiceGrpc.LockServiceImplBase() {
+          @Override
+          public StreamObserver<SessionRequest> session(StreamObserver<SessionResponse> responses) {
+            sessions.incrementAndGet();
+            return new WelcomeWithoutStore(responses);
+          }
+        };
+    io.grpc.Server old =
+        NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+            .addService(service)
+            .build()
+            .start();
+    closedLater(old::shutdownNow);
+    String address = "127.0.0.1:" + old.getPort();
+    Client client = connect(address);
+
+    List<Executable> calls =
+        List.of(
+            () -> client.lock("k"),
+            () -> client.get("k"),
+            () -> client.unlockToken("k", 1),
+            () -> client.lead("k", lock -> null));
+    for (Executable call : calls) {
+      TicketlockException error = assertThrows(TicketlockException.class, call);
+      assertEquals("SERVER_TOO_OLD", error.reason());
+      assertTrue(error.text().matches(".*" + address + ".*upgrade the server.*"), error.text());
+    }
+    assertEquals(calls.size(), sessions.get());
+  }
+
+  private record WelcomeWithoutStore(StreamObserver<SessionResponse> responses)
+      implements StreamObserver<SessionRequest> {
+    @Override
+    public void onNext(SessionRequest request) {
+      responses.onNext(
+          SessionResponse.newBuilder().setNumber(1).setWelcome(Welcome.newBuilder()).build());
+    }
+
+    @Override
+    public void onError(Throwable error) {}
+
+    @Override
+    public void onCompleted() {}
   }
 
   @Test

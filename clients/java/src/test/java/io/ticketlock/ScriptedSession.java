@@ -38,16 +38,12 @@ abstract class ScriptedSession {
   }
 
   final void open(String store, int limit) {
-    open(store, limit, true);
-  }
-
-  final void open(String store, int limit, boolean supportsChains) {
     session.onStreamOpened();
     assertEquals(15, sent().get(0).getHello().getAckPatience().getSeconds());
     receive(
         "welcome { store_id: '%s' heartbeat { seconds: 10 } locks_max: %d waiters_max: %d"
-            + " calls_max: 300 supports_if_granted: %b }",
-        store, limit, limit, supportsChains);
+            + " calls_max: 300 }",
+        store, limit, limit);
   }
 
   final void receive(String format, Object... values) {

@@ -7,7 +7,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.ticketlock.v1.AttachMode;
 import io.ticketlock.v1.LockRequest;
-import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.SessionCall;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.UnlockRequest;
@@ -126,15 +125,6 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
-  void anOlderServerCannotIgnoreTheOptionsOfAJob() {
-    request("k", new LockOptions().once("monday"));
-    SessionCall call = onlyCall();
-    assertEquals("LOCK_MODE_EXCLUSIVE_JOB", call.getLock().getMode().name());
-    answer(call, "error { code: 3 reason: 'INVALID_MODE' }");
-    assertEquals(List.of("k answer UNIMPLEMENTED"), events());
-  }
-
-  @Test
   void theSuccessOfAJobIsNotAssumedAfterALostResponse() {
     session.unlock(hold("k", new LockOptions().recordRun()), Messages.SUCCESS, now);
     onlyCall();
@@ -227,7 +217,7 @@ class SessionTest extends ScriptedSession {
     runFor(millis(600));
     UnlockRequest unlock = onlyCall().getUnlock();
     assertTrue(unlock.getAbandoned());
-    assertEquals(OutcomeStatus.OUTCOME_STATUS_LOST, unlock.getOutcome().getStatus());
+    assertFalse(unlock.hasOutcome());
   }
 
   @Test
@@ -357,18 +347,11 @@ class SessionTest extends ScriptedSession {
         open("store", 10);
         call = onlyCall();
       }
-      answer(call, "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED }");
-      assertEquals(List.of(isRepeated ? "k unlocked" : "k unlocked UNLOCKED"), events());
+      answer(
+          call,
+          "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED released_by: RELEASED_BY_UNKNOWN }");
+      assertEquals(List.of(isRepeated ? "k unlocked" : "k unlocked DISCONNECTED"), events());
     }
-  }
-
-  @Test
-  void aForgottenLockBlamesNoOtherProgram() {
-    session.unlock(hold("k", new LockOptions()), null, now);
-    answer(
-        onlyCall(),
-        "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED released_by: RELEASED_BY_UNKNOWN }");
-    assertEquals(List.of("k unlocked DISCONNECTED"), events());
   }
 
   @Test
@@ -476,13 +459,6 @@ class SessionTest extends ScriptedSession {
     assertEquals(List.of("k answer", "k lost MAX_HOLD"), events());
     assertEquals(
         "MAX_HOLD: lock k was lost: its maximum hold time was reached", lastError.getMessage());
-  }
-
-  @Test
-  void theOneMemberOfAnOlderServerIsTheListOfMembers() {
-    Ticket ticket = request("k", new LockOptions().permits(2, 0));
-    answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 30 } member: 'a' }");
-    assertEquals(List.of("a"), ticket.members);
   }
 
   @Test
