@@ -9,7 +9,7 @@ modes:
 columns:
   Rust ... CLI  The longest gap between two grants to this busy client, in seconds. It includes a pause of 0.05 s.
   takeover      The seconds from the signal until the standby was active.
-  errors        The calls that failed.
+  errors        The calls that failed. Their output goes to standard error.
   standby MB    The standby's resident memory before the signal.
   ... lost      The holders whose critical section was cancelled, or that lost their lock.
   ... µs        The CPU time of this process per lock/unlock cycle.

@@ -8,6 +8,7 @@ import itertools
 import os
 import signal
 import subprocess
+import sys
 import time
 import uuid
 from collections.abc import Iterator
@@ -54,6 +55,7 @@ class Agent:
     def acquire(self) -> bool:
         """Returns whether the critical section has begun."""
         self._calls += 1
+        self._child.seen.clear()
         self._send(f"run call{self._calls} {self._key}")
         return self._next_event("began|not_begun|interrupted|finished") == "began"
 
@@ -61,6 +63,10 @@ class Agent:
         """Ends the critical section. Returns false if the client had cancelled it, or cannot confirm that it held the lock."""
         self._send(f"return call{self._calls}")
         return self._next_event(r"told|interrupted|finished \w+") == "finished ok"
+
+    def output(self) -> str:
+        """Returns the events and log lines of the latest call."""
+        return " / ".join(self._child.seen)
 
     def kill(self) -> None:
         os.killpg(self._child.process.pid, signal.SIGKILL)
@@ -97,6 +103,7 @@ class BusyClient:
                 is_ok = agent.release()
             if not is_ok:
                 self.errors += 1
+                print(f"{self.name}: {agent.output()}", file=sys.stderr)
             time.sleep(PAUSE_SECONDS)
 
     def grants_since(self, start: float) -> list[float]:

@@ -1,11 +1,13 @@
 """Fills a store with job runs, through a server and generated stubs."""
 
+import collections
 import itertools
 import os
 import queue
 import re
+import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +18,16 @@ from failover.servers import server
 
 FULL_RECORDS = 576_000
 RUNS_PER_KEY = 20
-IDS_PER_KEY = 200
+IDS_PER_KEY = 100
+KEYS_PER_GROUP = 100
 RUNS_PER_MESSAGE = 100
-MESSAGES_IN_FLIGHT = 8
-# These bring the journal of a full history to about 190 MB.
-OWNER = "scheduler@worker-17.example.com"
-METADATA = {"host": "worker-17.example.com", "pid": "271828", "command": "import.sh"}
-NOTE = "imported 1,234 rows"
+RUNS_IN_FLIGHT = 800
+# These bring the journal of a full history to about 210 MB.
+OWNER = "cron@worker-17"
+METADATA = {"host": "worker-17", "pid": "271828", "command": "import.sh"}
+
+# The fields of a lock request.
+Fields = dict[str, object]
 
 
 def fill(binary: Path, store: str, records: int) -> float:
@@ -30,7 +35,7 @@ def fill(binary: Path, store: str, records: int) -> float:
     with server(binary, store) as active:
         active.start_active()
         with grpc.insecure_channel(active.listen) as channel:
-            record_runs(channel, jobs(records))
+            Recorder(jobs(records)).record_all(channel)
         with urllib.request.urlopen(f"http://{active.http}/metrics") as response:
             metrics = response.read().decode()
 
@@ -39,67 +44,83 @@ def fill(binary: Path, store: str, records: int) -> float:
     return float(size[1]) / 1e6
 
 
-def jobs(records: int) -> Iterator[dict[str, object]]:
-    """Yields the fields of each lock request.
+def jobs(records: int) -> Iterator[Fields]:
+    """Divides the runs among the three retention quotas, so that FULL_RECORDS nearly fills each at its default."""
+    plain = records * 42 // 100
+    once = records * 19 // 100
+    for key in keys("jobs/plain", plain, RUNS_PER_KEY):
+        yield {"key": key, "record_run": True}
+    for key in keys("jobs/sequence", records - plain - once, RUNS_PER_KEY):
+        yield {"key": key, "newest": True}
+    for number, key in enumerate(keys("jobs/once", once, IDS_PER_KEY)):
+        yield {"key": key, "once": f"file-{number}.csv"}
 
-    A third each are plain runs, sequence jobs and once jobs. Up to FULL_RECORDS, the default limits retain them all.
+
+def keys(prefix: str, runs: int, runs_per_key: int) -> Iterator[str]:
+    """Yields the key of each run.
+
+    Only one group of keys takes turns. If all keys did, a shard above its quota would evict each key before its next run.
     """
-    keys = records // 3 // RUNS_PER_KEY + 1
-    for number in range(records):
-        index, kind = divmod(number, 3)
-        if kind == 0:
-            yield {"key": f"jobs/plain/{index % keys}", "record_run": True}
-        elif kind == 1:
-            key = f"jobs/sequence/{index % keys}"
-            yield {"key": key, "newest": True, "sequence": index + 1}
-        else:
-            key = f"jobs/once/{index % (keys * RUNS_PER_KEY // IDS_PER_KEY + 1)}"
-            yield {"key": key, "once": f"file-{index}.csv"}
+    for number in range(runs):
+        group = number // (KEYS_PER_GROUP * runs_per_key)
+        yield f"{prefix}/{group}/{number % KEYS_PER_GROUP}"
 
 
-def record_runs(channel: grpc.Channel, requests: Iterator[dict[str, object]]) -> None:
-    outbox: queue.SimpleQueue[object] = queue.SimpleQueue()
-    stub = service_pb2_grpc.LockServiceStub(channel)
-    responses = stub.Session(iter(outbox.get, None))
-    outbox.put(session_pb2.SessionRequest(number=1, hello={"owner": OWNER}))
+class Recorder:
+    """Records runs on one session, and retries those that a busy store rejects."""
 
-    call_ids = itertools.count(1)
-    pending = 0
-    try:
-        for number in itertools.count(2):
-            message = session_pb2.SessionRequest(number=number, heartbeat=True)
-            for fields in itertools.islice(requests, RUNS_PER_MESSAGE):
-                add_run(message, fields, call_ids)
-                pending += 1
-            if not message.calls:
-                break
-            outbox.put(message)
-            while pending >= RUNS_PER_MESSAGE * MESSAGES_IN_FLIGHT:
-                pending -= count_releases(next(responses))
+    def __init__(self, runs: Iterable[Fields]) -> None:
+        self._waiting = collections.deque(runs)
+        # By the ID of the unlock call.
+        self._sent: dict[int, Fields] = {}
+        self._call_ids = itertools.count(1)
 
-        while pending:
-            pending -= count_releases(next(responses))
-    finally:
-        outbox.put(None)
+    def record_all(self, channel: grpc.Channel) -> None:
+        outbox: queue.SimpleQueue[object] = queue.SimpleQueue()
+        stub = service_pb2_grpc.LockServiceStub(channel)
+        responses = stub.Session(iter(outbox.get, None))
+        outbox.put(session_pb2.SessionRequest(number=1, hello={"owner": OWNER}))
 
+        numbers = itertools.count(2)
+        try:
+            while self._waiting or self._sent:
+                if self._waiting and len(self._sent) < RUNS_IN_FLIGHT:
+                    outbox.put(self._next_message(next(numbers)))
+                else:
+                    self._read(next(responses))
+        finally:
+            outbox.put(None)
 
-def add_run(message: Any, fields: dict[str, object], call_ids: Iterator[int]) -> None:
-    """Adds a lock call and its unlock call, which the server executes in this order."""
-    request_id = os.urandom(16)
-    lock = {**fields, "request_id": request_id, "metadata": METADATA}
-    outcome = {"status": lock_pb2.OUTCOME_STATUS_SUCCESS, "note": NOTE}
-    unlock = {"key": fields["key"], "request_id": request_id, "outcome": outcome}
-    message.calls.add(id=next(call_ids), lock=lock)
-    message.calls.add(id=next(call_ids), unlock=unlock)
+    def _next_message(self, number: int) -> object:
+        """Each run is a lock call and its unlock call, which the server executes in this order."""
+        message = session_pb2.SessionRequest(number=number, heartbeat=True)
+        for _ in range(min(RUNS_PER_MESSAGE, len(self._waiting))):
+            fields = self._waiting.popleft()
+            lock_id = next(self._call_ids)
+            unlock_id = next(self._call_ids)
+            self._sent[unlock_id] = fields
 
+            request = {"key": fields["key"], "request_id": os.urandom(16)}
+            lock = {**fields, **request, "metadata": METADATA}
+            if "newest" in fields:
+                # A retry needs a new number, because a later run of its key may have succeeded.
+                lock["sequence"] = lock_id
+            outcome = {"status": lock_pb2.OUTCOME_STATUS_SUCCESS}
+            message.calls.add(id=lock_id, lock=lock)
+            message.calls.add(id=unlock_id, unlock={**request, "outcome": outcome})
+        return message
 
-def count_releases(response: Any) -> int:
-    """Fails if a run did not succeed, because the history would then be smaller than reported."""
-    count = 0
-    for event in response.events:
-        kind = event.WhichOneof("event")
-        if kind == "unlock" and event.unlock.result == lock_pb2.UNLOCK_RESULT_RELEASED:
-            count += 1
-        elif kind not in ("granted", "unlocked"):
-            raise RuntimeError(f"failed to record a run: {event}")
-    return count
+    def _read(self, response: Any) -> None:
+        is_busy = False
+        for event in response.events:
+            kind = event.WhichOneof("event")
+            if event.error.reason == "SHARD_BUSY":
+                is_busy = True
+            elif kind not in ("granted", "unlocked", "unlock"):
+                raise RuntimeError(f"failed to record a run: {event}")
+
+            fields = self._sent.pop(event.id, None)
+            if fields and event.unlock.result != lock_pb2.UNLOCK_RESULT_RELEASED:
+                self._waiting.append(fields)
+        if is_busy:
+            time.sleep(0.05)
