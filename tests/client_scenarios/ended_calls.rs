@@ -1,25 +1,20 @@
 //! Goal: a client never applies a heartbeat to a call that has ended.
 //!
-//! A server up to 0.11.0 that has been replaced can send a lock's error and a confirming `HeartbeatDone` in one message.
-//! A relay recreates that message from a real server's response, and then forwards nothing more.
+//! The protocol requires a client to process a message's events before its heartbeat. A relay adds a lock's error to a real
+//! server's confirming `HeartbeatDone`, and then forwards nothing more.
 
-use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use prost::Message as _;
 use test_support::server::{config, start_server};
 use test_support::wait::wait_until;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tonic::Code;
 
 use super::agent::{Agent, Language};
-use super::session_tap::{DATA_FRAME, grpc_messages};
+use super::session_editor::{Editor, start_relay};
 
 const TTL: Duration = Duration::from_secs(6);
 
@@ -74,7 +69,7 @@ struct Script {
     has_ended: bool,
 }
 
-impl Script {
+impl Editor for Script {
     /// Adds the lock's error to the first heartbeat response that would extend the lease noticeably.
     fn edit(&mut self, message: &mut v1::SessionResponse) {
         if let Some(id) = self.lock_call
@@ -103,75 +98,8 @@ impl Script {
             }
         }
     }
-}
 
-async fn start_relay(server: SocketAddr, script: Arc<Mutex<Script>>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(relay(client, server, Arc::clone(&script)));
-        }
-    });
-    address
-}
-
-async fn relay(mut client: TcpStream, server: SocketAddr, script: Arc<Mutex<Script>>) -> io::Result<()> {
-    let mut server = TcpStream::connect(server).await?;
-    let (mut from_client, to_client) = client.split();
-    let (from_server, mut to_server) = server.split();
-    let requests = tokio::io::copy(&mut from_client, &mut to_server);
-    tokio::try_join!(requests, forward_responses(from_server, to_client, &script)).map(drop)
-}
-
-/// Forwards HTTP/2 frames until the script has ended. It relies on the server to send small messages in one frame.
-async fn forward_responses(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    script: &Mutex<Script>,
-) -> io::Result<()> {
-    let mut session_stream = None;
-    loop {
-        let mut header = [0; 9];
-        from.read_exact(&mut header).await?;
-        let [high, middle, low, kind, flags, stream @ ..] = header;
-        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
-        from.read_exact(&mut payload).await?;
-        if script.lock().expect("no panic").has_ended {
-            return std::future::pending().await;
-        }
-
-        if kind == DATA_FRAME {
-            let messages = grpc_messages::<v1::SessionResponse>(&payload);
-            if messages
-                .first()
-                .is_some_and(|it| it.number == 1 && it.welcome.is_some())
-            {
-                session_stream = Some(stream);
-            }
-            if session_stream == Some(stream) {
-                payload = edit_messages(messages, &mut script.lock().expect("no panic"));
-            }
-        }
-
-        let [_, length @ ..] = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
-        let frame = [&length[..], &[kind, flags], &stream, &payload].concat();
-        to.write_all(&frame).await?;
+    fn has_ended(&self) -> bool {
+        self.has_ended
     }
-}
-
-/// Returns the edited messages in gRPC's framing.
-fn edit_messages(messages: Vec<v1::SessionResponse>, script: &mut Script) -> Vec<u8> {
-    let mut payload = Vec::new();
-    for mut message in messages {
-        if script.has_ended {
-            break;
-        }
-        script.edit(&mut message);
-        let length = u32::try_from(message.encoded_len()).expect("a small message");
-        payload.push(0);
-        payload.extend(length.to_be_bytes());
-        payload.extend(message.encode_to_vec());
-    }
-    payload
 }

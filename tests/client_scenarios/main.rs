@@ -19,9 +19,11 @@ mod nginx;
 mod operators;
 mod overload;
 mod services;
+mod session_editor;
 mod session_tap;
 mod standby;
 mod turn_notices;
+mod versions;
 
 use std::time::{Duration, Instant};
 
@@ -48,6 +50,7 @@ use test_support::proxy::{Link, start_proxy};
 use test_support::server::{config, start_server};
 use tokio::sync::watch;
 use turn_notices::*;
+use versions::*;
 
 fn a_request_waits_in_the_queue(language: Language) {
     let server = ServerProcess::start();
@@ -326,6 +329,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
 ]);
 
 /// In Rust, `unlock` consumes the guard, a guard always renews its lease, `close` reports no loss, and the library reads no variables by default.
+/// It also takes the server's version from `GetServerInfo`, not from the `Welcome`.
 mod except_rust {
     use super::*;
 
@@ -334,5 +338,6 @@ mod except_rust {
         the_application_extends_a_lease,
         close_is_reported_to_holders,
         untidy_settings_work_and_stay_secret,
+        a_server_that_is_too_old_is_refused,
     ]);
 }
