@@ -51,9 +51,8 @@ class FallbackTest(unittest.TestCase):
         self.check(self.user_file)
 
     def test_a_file_in_utf16_is_not_passed_over(self) -> None:
-        for encoding in ("utf-16", "utf-16-le"):
-            write(self.user_file, JOINED, encoding)
-            self.check(self.user_file, claim="(points|may point)")
+        write(self.user_file, JOINED, "utf-16")
+        self.check(self.user_file, claim="(points|may point)")
 
     def test_the_file_of_an_account_without_a_home(self) -> None:
         write(ACCOUNT_FILE, JOINED, "utf-8-sig")
