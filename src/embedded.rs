@@ -112,12 +112,6 @@ impl Embedded {
         Self::start(store, config, IdSource::system(), std::future::pending()).await
     }
 
-    /// The name of [`with_store`](Self::with_store) in version 0.1.
-    #[deprecated(note = "use `with_store`")]
-    pub async fn on_store(store: Arc<dyn Store>, shards: ShardCount) -> Result<Self, EmbeddedError> {
-        Self::with_store(store, shards).await
-    }
-
     /// Runs `starting`, and thus all tasks of the server, in a new runtime if the current one is multi-threaded.
     async fn on_own_threads(
         starting: impl Future<Output = Result<Self, EmbeddedError>> + Send + 'static,
@@ -233,13 +227,6 @@ impl Embedded {
     pub fn has_stopped(&self) -> bool {
         let stopped = &self.control.stopped;
         *stopped.borrow() || stopped.has_changed().is_err()
-    }
-
-    /// The name of [`has_stopped`](Self::has_stopped) in version 0.1.
-    #[deprecated(note = "use `has_stopped`")]
-    #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.has_stopped()
     }
 
     /// Shuts the server down, and waits until this is complete. Calls in progress are completed, and clients are

@@ -43,7 +43,7 @@ pub mod text;
 
 pub use config::{ServerConfig, limits};
 pub use embedded::Embedded;
-pub use monitoring as http;
+
 pub use service::Service;
 pub use store::Store;
 pub use system::process::pid_space;

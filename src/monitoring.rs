@@ -64,17 +64,7 @@ pub struct HttpServer {
 impl HttpServer {
     /// Starts the thread of the server. Requests for the HTTP API are redirected to its port; `has_tls` tells if that
     /// is encrypted.
-    pub fn start(
-        listener: TcpListener,
-        service: Service,
-        telemetry: Arc<Telemetry>,
-        api: (bool, u16),
-    ) -> io::Result<Self> {
-        Self::start_all(vec![listener], service, telemetry, api)
-    }
-
-    /// Like [`start`](Self::start), for one or more listeners.
-    pub(crate) fn start_all(
+    pub(crate) fn start(
         listeners: Vec<TcpListener>,
         service: Service,
         telemetry: Arc<Telemetry>,

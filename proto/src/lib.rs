@@ -11,7 +11,6 @@
 pub mod codec;
 #[doc(hidden)]
 pub mod fields;
-mod released_traits;
 #[doc(hidden)]
 pub mod session_codec;
 #[doc(hidden)]

@@ -22,7 +22,6 @@ pub struct AccessText {
 
 /// What the file says about an access token.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct ListedToken {
     pub identity: String,
     /// In seconds since 1970.
@@ -39,7 +38,6 @@ impl ListedToken {
 }
 
 /// The descriptions of rights that an invitation has not asked for.
-#[non_exhaustive]
 pub struct SurplusRights {
     /// From the rules of its identity.
     pub own: Vec<String>,

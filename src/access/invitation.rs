@@ -19,7 +19,6 @@ const CHECKSUM_DIGITS: usize = 8;
 
 /// All that a client needs to use a server. It has no `Debug`, because it contains a secret.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Invitation {
     pub endpoints: Vec<String>,
     /// The CA certificates, as Base64-encoded DER. If there are none, the client uses the system trust store.
@@ -34,7 +33,6 @@ pub struct Invitation {
 
 /// The reason why a text cannot be used as an invitation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InvitationError {
     #[error("the invitation is empty; run `ticketlock invite` on the server and use the line that it prints")]
     Empty,

@@ -5,12 +5,10 @@
 
 pub(crate) mod digest;
 // The hidden modules are for the command and the fuzz targets, and no part of the API.
-#[doc(hidden)]
 pub mod edit;
 pub(crate) mod expiry;
 mod file;
 mod header;
-#[doc(hidden)]
 pub mod invitation;
 pub(crate) mod stream;
 
@@ -22,7 +20,7 @@ use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::watched_files::WatchedFiles;
 use expiry::{Token, TokenExpiry};
@@ -227,7 +225,7 @@ impl Access {
     }
 
     /// Identifies a client by the value of its header `authorization`.
-    pub fn authenticate(self: &Arc<Self>, authorization: Option<&str>) -> Result<Caller, Failure> {
+    pub fn authenticate(self: &Arc<Self>, authorization: Option<&str>) -> Result<Caller, ApiError> {
         let token = authorization.map(|value| self.current().find(value)).transpose()?;
         let identity = match &token {
             None => ANONYMOUS.into(),
@@ -253,8 +251,8 @@ impl AccessRules {
     }
 
     /// Looks up the token in an `authorization` header, and returns its hash if it is in the file.
-    fn find(&self, authorization: &str) -> Result<String, Failure> {
-        let refused = |text| Failure::new(ErrorReason::Unauthenticated, text);
+    fn find(&self, authorization: &str) -> Result<String, ApiError> {
+        let refused = |text| ApiError::new(ErrorReason::Unauthenticated, text);
         let token = header::after_scheme(authorization);
         let token = token.ok_or_else(|| refused("the authorization header must have the form `Bearer TOKEN`"))?;
         let unwrapped = header::unwrapped(token);
@@ -275,10 +273,10 @@ impl AccessRules {
     }
 
     /// Returns the identity for a token's hash. Fails if the token is unknown or has expired.
-    fn identity(&self, token: &str) -> Result<Arc<str>, Failure> {
+    fn identity(&self, token: &str) -> Result<Arc<str>, ApiError> {
         match self.tokens.get(token) {
             Some(found) if found.expires.is_none_or(|end| unix_seconds() < end) => Ok(Arc::clone(&found.identity)),
-            _ => Err(Failure::new(
+            _ => Err(ApiError::new(
                 ErrorReason::Unauthenticated,
                 "the access token is unknown or has expired",
             )),
@@ -319,7 +317,7 @@ struct Identified {
 
 impl Identified {
     /// Returns the error for a `prefix` that begins with none of the `allowed` ones.
-    fn refusal(&self, permission: Allowed, prefix: &str, allowed: &BTreeSet<&str>) -> Failure {
+    fn refusal(&self, permission: Allowed, prefix: &str, allowed: &BTreeSet<&str>) -> ApiError {
         /// Bound: stop listing prefixes once the message reaches this size, because it is sent in a header.
         const MESSAGE_BYTES: usize = 400;
 
@@ -347,7 +345,7 @@ impl Identified {
             text += "; clients without a token are anonymous";
         }
 
-        let failure = Failure::new(ErrorReason::PermissionDenied, text);
+        let failure = ApiError::new(ErrorReason::PermissionDenied, text);
         match allowed.iter().find(|start| start.starts_with(prefix)) {
             Some(narrower) => failure.with("allowed_prefix", narrower),
             None => failure,
@@ -368,15 +366,9 @@ impl Caller {
         self.0.as_ref().is_some_and(|caller| caller.token.is_some())
     }
 
-    /// True until the token has expired or was removed.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        self.current_rules().is_ok()
-    }
-
     /// Returns the rules that apply now, or `None` if the client may do everything. Fails if its token has expired or
     /// was removed.
-    fn current_rules(&self) -> Result<Option<CurrentRules<'_>>, Failure> {
+    fn current_rules(&self) -> Result<Option<CurrentRules<'_>>, ApiError> {
         let Some(caller) = &self.0 else { return Ok(None) };
         let rules = caller.access.current();
         if let Some(token) = &caller.token {
@@ -387,7 +379,7 @@ impl Caller {
 
     /// Checks if the client has a permission for all keys that start with `prefix`.
     #[inline]
-    pub fn check(&self, permission: Permission, prefix: &str) -> Result<(), Failure> {
+    pub fn check(&self, permission: Permission, prefix: &str) -> Result<(), ApiError> {
         if self.is_unrestricted() {
             return Ok(());
         }
@@ -396,7 +388,7 @@ impl Caller {
 
     /// Returns the prefixes of the keys that start with `prefix` and that the client may inspect. They can overlap.
     /// Fails like [`check`](Self::check) if there are none.
-    pub(crate) fn inspectable_below(&self, prefix: &str) -> Result<Vec<String>, Failure> {
+    pub(crate) fn inspectable_below(&self, prefix: &str) -> Result<Vec<String>, ApiError> {
         let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
             return Ok(vec![prefix.to_owned()]);
         };
@@ -418,7 +410,7 @@ impl Caller {
 
     /// Like [`check`](Self::check), for an operator action, but also fails without an access file or a token. Returns
     /// the caller's identity. Requests from an admin connection bypass this check.
-    pub(crate) fn check_action(&self, action: Action, prefix: &str) -> Result<&str, Failure> {
+    pub(crate) fn check_action(&self, action: Action, prefix: &str) -> Result<&str, ApiError> {
         let Some(identity) = self.identity() else {
             let way_out = match self.0 {
                 Some(_) => "the request has no access token",
@@ -429,7 +421,7 @@ impl Caller {
                 "this action requires an access token with the {name} permission, but {way_out}. Without a token, run \
                  the command on the active server's host, as root or the server's user"
             );
-            return Err(Failure::new(ErrorReason::PermissionDenied, text));
+            return Err(ApiError::new(ErrorReason::PermissionDenied, text));
         };
         self.check_rules(action.into(), prefix)?;
         Ok(identity)
@@ -478,7 +470,7 @@ impl Caller {
 
     /// Checks that a rule gives the client the permission for all keys with the prefix. The error names the prefixes
     /// that are allowed.
-    fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), Failure> {
+    fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), ApiError> {
         let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
             return Ok(());
         };
@@ -492,7 +484,7 @@ impl Caller {
 
     /// Returns the full name of an owner that this client has stated. It begins with the identity, so nobody else can
     /// use it.
-    pub fn full_owner(&self, stated: &str, bytes_max: usize) -> Result<Arc<str>, Failure> {
+    pub fn full_owner(&self, stated: &str, bytes_max: usize) -> Result<Arc<str>, ApiError> {
         let Some(caller) = &self.0 else {
             return Ok(stated.into());
         };
@@ -502,7 +494,7 @@ impl Caller {
                 "the value is {} bytes long, including the identity prefix; the limit is {bytes_max}",
                 owner.len()
             );
-            return Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem).with("limit", bytes_max));
+            return Err(ApiError::field(ErrorReason::InvalidOwner, "owner", problem).with("limit", bytes_max));
         }
         Ok(owner.into())
     }

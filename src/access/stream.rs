@@ -9,7 +9,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use super::{AccessRules, Caller, CurrentRules, Permission};
-use crate::status::Failure;
+use crate::status::ApiError;
 use crate::system::clock::Clock;
 
 /// The interval at which a stream is checked while it has nothing to send.
@@ -61,7 +61,7 @@ impl StreamAccess {
     }
 
     /// Fails if the token or the permission is gone. Otherwise, the task is woken for the next check.
-    pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
+    pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), ApiError> {
         let Some(CurrentRules { rules, .. }) = self.caller.current_rules()? else {
             return Ok(());
         };

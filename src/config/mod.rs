@@ -5,10 +5,7 @@
 
 pub mod limits;
 
-// These two modules are public only for the CLI, and are not part of the stable API.
-#[doc(hidden)]
 pub mod toml_text;
-#[doc(hidden)]
 pub mod values;
 
 use std::collections::BTreeMap;
@@ -54,12 +51,6 @@ pub struct ServerConfig {
     pub limits: Limits,
     /// The settings of the lock rules. The server replaces the hash seed by a random one whenever it opens a shard.
     pub core: ticketlock_core::Config,
-}
-
-/// The settings for which the released [`ServerConfig`] has no field. All further settings belong here.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct ServerOptions {
     /// The name that the web page shows, such as `production`. Default: none.
     pub name: String,
     /// The address of the web page, to which the dashboard links. A loopback server without TLS or an access file
@@ -78,15 +69,6 @@ pub struct ServerOptions {
     /// The jobs that are overdue after another time. They are monitored even if `monitored_jobs` lacks their keys.
     /// Default: none.
     pub overdue_after: BTreeMap<String, Duration>,
-}
-
-impl ServerOptions {
-    /// The label that the metrics by prefix give to all keys outside of `monitored_prefixes`.
-    pub const OTHER_PREFIX: &str = "other";
-
-    pub(crate) fn is_permanent(&self, key: &str) -> bool {
-        self.permanent_prefixes.iter().any(|prefix| key.starts_with(prefix))
-    }
 }
 
 /// The files of the server's certificate, in PEM format.
@@ -137,11 +119,25 @@ impl Default for ServerConfig {
             shard_retry_max: Duration::from_secs(2),
             limits: Limits::default(),
             core: ticketlock_core::Config::default(),
+            name: String::new(),
+            page_url: None,
+            monitored_prefixes: Vec::new(),
+            runs: RunLimits::default(),
+            permanent_prefixes: Vec::new(),
+            monitored_jobs: Vec::new(),
+            overdue_after: BTreeMap::new(),
         }
     }
 }
 
 impl ServerConfig {
+    /// The label that the metrics by prefix give to all keys outside of `monitored_prefixes`.
+    pub const OTHER_PREFIX: &str = "other";
+
+    pub(crate) fn is_permanent(&self, key: &str) -> bool {
+        self.permanent_prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
     /// How long a stream may be idle before it gets a keepalive message. `Lock` doubles this for clients that may not
     /// read them. Proxies close idle streams, and do not count HTTP/2 pings as activity.
     pub(crate) fn quiet_max(&self) -> Duration {

@@ -25,7 +25,7 @@ use super::net::session_body_limit::limit_session;
 use crate::access::{Access, Caller};
 use crate::http_api::{HttpRefusal, error_response, is_grpc, is_http_api, read_rest, wrong_content_type};
 use crate::service::Service as LockService;
-use crate::status::{ErrorReason, Failure, REASON_TRAILER};
+use crate::status::{ApiError, ErrorReason, REASON_TRAILER};
 use crate::store::BoxFuture;
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
@@ -136,7 +136,7 @@ where
         let caller = match identify(self.access.as_ref(), &request, rpc) {
             Ok(caller) => caller,
             Err(failure) => {
-                let code = failure.reason.code();
+                let code = failure.reason().code();
                 return self.refuse(request, client, failure, code);
             }
         };
@@ -211,7 +211,7 @@ impl<S> ObservedService<S> {
         &self,
         request: http::Request<Body>,
         client: Option<&Connection>,
-        failure: Failure,
+        failure: ApiError,
         code: Code,
     ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
         let telemetry = &self.telemetry;
@@ -222,10 +222,10 @@ impl<S> ObservedService<S> {
             identity: None,
             name: Some(if rpc == Rpc::Other { path } else { rpc.label() }),
         };
-        telemetry.log_refused_call(&call, failure.reason.name(), &failure.message);
+        telemetry.log_refused_call(&call, failure.reason().name(), &failure.to_string());
         telemetry.record_request(rpc, code, telemetry.now());
 
-        let status = telemetry.failure_status(failure);
+        let status = telemetry.error_status(failure);
         // `code` can differ from the usual code of the reason.
         let details = status.details().to_vec().into();
         let metadata = status.metadata().clone();
@@ -256,13 +256,13 @@ fn is_grpc_path(path: &str) -> bool {
 /// - The lock, operator and HTTP APIs, whose handlers check permissions themselves.
 /// - `AdminService`, which checks no permissions, but is only served on listeners whose clients are all admins.
 /// - Health checks, and reflection with a valid token.
-fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
+fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, ApiError> {
     // Reject cross-origin browser requests. Otherwise, any website could use a server that is only reachable from the
     // visitor's machine.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
         let text = "cross-origin requests are not allowed; if you use a reverse proxy, forward the public hostname in \
                     Host or X-Forwarded-Host";
-        return Err(Failure::new(ErrorReason::PermissionDenied, text));
+        return Err(ApiError::new(ErrorReason::PermissionDenied, text));
     }
     let Some(access) = access else {
         return Ok(Caller::default());
@@ -275,7 +275,7 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
         if caller.identity().is_none() {
             let text = "gRPC reflection requires an access token on this server; send the `authorization: Bearer \
                         TOKEN` header";
-            return Err(Failure::new(ErrorReason::PermissionDenied, text));
+            return Err(ApiError::new(ErrorReason::PermissionDenied, text));
         }
         return Ok(caller);
     }
@@ -283,7 +283,7 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let is_for_operators = || OPERATOR_CALLS.iter().any(|service| path.starts_with(service));
     let is_known = rpc != Rpc::Other || is_for_operators() || path.starts_with(HEALTH_CALLS) || is_http_api(path);
     if !is_known && is_grpc(request.headers()) {
-        return Err(Failure::new(ErrorReason::Unimplemented, UNKNOWN_CALL));
+        return Err(ApiError::new(ErrorReason::Unimplemented, UNKNOWN_CALL));
     }
     Ok(caller)
 }
@@ -298,8 +298,8 @@ fn add_missing_reason(
     if status.details().is_empty()
         && let Some(failure) = missing_reason(rpc, status)
     {
-        let code = failure.reason.code();
-        return (code, replace_status(&response, telemetry.failure_status(failure)));
+        let code = failure.reason().code();
+        return (code, replace_status(&response, telemetry.error_status(failure)));
     }
     (status.code(), response)
 }
@@ -316,7 +316,7 @@ fn replace_status(earlier: &http::Response<Body>, status: Status) -> http::Respo
 
 /// Chooses the error reason for a status that has no details. Returns `None` if the status should stay as it is, such
 /// as one from the health or reflection service.
-fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
+fn missing_reason(rpc: Rpc, status: &Status) -> Option<ApiError> {
     let reason = match status.code() {
         Code::Unimplemented => ErrorReason::Unimplemented,
         _ if rpc == Rpc::Other => return None,
@@ -336,5 +336,5 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
         (ErrorReason::Unimplemented, "") => UNKNOWN_CALL,
         (_, message) => message,
     };
-    Some(Failure::new(reason, message))
+    Some(ApiError::new(reason, message))
 }

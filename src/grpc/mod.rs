@@ -15,11 +15,9 @@ pub mod reload;
 pub mod server;
 mod transport;
 
-pub use crate::http_api;
-pub use crate::status::ErrorReason;
 pub use convert::{admin_requests, requests, responses};
-pub use locks::{api as lock, server_info, session, session_responses, streams};
-pub use net::{admin_socket, body_limits as unread, connection, tls};
-pub use operators::{admin, audit};
+pub use locks::server_info;
+pub use net::{admin_socket, connection, tls};
+pub use operators::audit;
 pub use reload::Reloader;
 pub use server::{ServeError, Server};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::net::tls::Tls;
 use super::server::ServeError;
 use crate::access::Access;
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::service::Service;
 
@@ -39,20 +39,18 @@ impl Reloader {
 
     /// Reloads the database's password and certificates, and tests any change at once. The error says why they
     /// cannot be used.
-    #[doc(hidden)]
     pub async fn reload_credentials(&self) -> Result<(), String> {
         self.service.store().reset_login_backoff();
         self.service.reload_credentials().await
     }
 
     /// Lets the server warn that its settings could not be read again. `None` ends the warning.
-    #[doc(hidden)]
     pub fn set_problem(&self, problem: Option<String>) {
         self.service.set_reload_problem("configuration", problem);
     }
 
-    /// Applies [`ServerOptions::monitored_jobs`] and [`ServerOptions::overdue_after`], and ignores the other options.
-    pub fn set_monitored_jobs(&self, options: &ServerOptions) {
-        self.service.set_monitored_jobs(options);
+    /// Applies [`ServerConfig::monitored_jobs`] and [`ServerConfig::overdue_after`], and ignores the other settings.
+    pub fn set_monitored_jobs(&self, config: &ServerConfig) {
+        self.service.set_monitored_jobs(config);
     }
 }

@@ -29,10 +29,11 @@ use super::operators::operator::OperatorApi;
 use super::reload::Reloader;
 use super::transport::Transport;
 use crate::access::{Access, AccessError, digest};
-use crate::config::{AdminAccess, ServerConfig, ServerOptions};
+use crate::config::{AdminAccess, ServerConfig};
 use crate::http_api;
 use crate::monitoring::HttpServer;
-use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
+use crate::service::{Clock, IdSource, Service};
+use crate::status::ApiError;
 use crate::store::maintenance::MaintenanceTask;
 use crate::store::{BoxFuture, Store};
 use crate::sync::watch;
@@ -62,7 +63,7 @@ const POOL_REQUEST_BYTES_MAX: usize = POOL_TEXT_BYTES_MAX + 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("cannot start: {0}")]
-    Start(#[from] ServiceError),
+    Start(#[from] ApiError),
     /// The descriptors for gRPC reflection are invalid.
     #[error("reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
@@ -112,26 +113,11 @@ impl Server {
         config: ServerConfig,
         ids: IdSource,
     ) -> BoxFuture<'static, Result<Self, ServeError>> {
-        Self::start_with(store, config, ServerOptions::default(), ids)
-    }
-
-    /// As [`start`](Self::start), with further settings.
-    pub fn start_with(
-        store: Arc<dyn Store>,
-        config: ServerConfig,
-        options: ServerOptions,
-        ids: IdSource,
-    ) -> BoxFuture<'static, Result<Self, ServeError>> {
         // Boxed for the same reason as in `run_boxed`.
-        Box::pin(Self::start_unboxed(store, config, options, ids))
+        Box::pin(Self::start_unboxed(store, config, ids))
     }
 
-    async fn start_unboxed(
-        store: Arc<dyn Store>,
-        config: ServerConfig,
-        options: ServerOptions,
-        ids: IdSource,
-    ) -> Result<Self, ServeError> {
+    async fn start_unboxed(store: Arc<dyn Store>, config: ServerConfig, ids: IdSource) -> Result<Self, ServeError> {
         let tls = config.tls.clone().map(Tls::load).transpose().map_err(ServeError::Tls)?;
         let access = config
             .access
@@ -141,10 +127,10 @@ impl Server {
             .map_err(ServeError::Access)?;
 
         let clock = Clock::new();
-        let telemetry = Telemetry::with_options(clock, config.metrics, &options);
+        let telemetry = Telemetry::new(clock, &config);
         let observer = Arc::clone(&telemetry);
-        let started = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await;
-        let service = started.map_err(|error| ServiceError::from(&error))?;
+        let started = Service::start(store, Arc::new(config), clock, ids, observer).await;
+        let service = started.map_err(|error| ApiError::from(&error))?;
         service.set_certificate_expiry(tls.as_ref().and_then(Tls::expiry));
 
         let totals = service.totals();
@@ -168,7 +154,7 @@ impl Server {
         })
     }
 
-    /// Returns the service, for programs that embed a server.
+    /// Returns the service that this server exposes.
     #[must_use]
     pub fn service(&self) -> &Service {
         &self.service
@@ -205,7 +191,6 @@ impl Server {
     ///
     /// Neither generic nor `async`, so that the server's future is compiled once in this library, and not again in each
     /// program that uses it.
-    #[doc(hidden)]
     pub fn run_boxed(
         self,
         listener: Box<dyn Listen>,
@@ -317,7 +302,7 @@ impl Server {
     fn start_monitoring(&self, listeners: Vec<TcpListener>, api_port: u16) -> Result<HttpServer, ServeError> {
         let has_tls = self.tls.is_some();
         let telemetry = Arc::clone(&self.telemetry);
-        HttpServer::start_all(listeners, self.service.clone(), telemetry, (has_tls, api_port)).map_err(ServeError::Http)
+        HttpServer::start(listeners, self.service.clone(), telemetry, (has_tls, api_port)).map_err(ServeError::Http)
     }
 
     /// Logs where the server listens, and warns if other machines can use it without authentication.
@@ -339,7 +324,7 @@ impl Server {
     /// Returns the allowed `Host` names if the server relies on loopback alone to keep others out.
     fn local_hosts(&self, listener: &dyn Listen) -> Option<LocalHosts> {
         let is_unprotected = self.tls.is_none() && self.access.is_none() && listener.has_loopback_address();
-        is_unprotected.then(|| LocalHosts::new(self.service.options().page_url.as_deref()))
+        is_unprotected.then(|| LocalHosts::new(self.service.config().page_url.as_deref()))
     }
 
     fn open_audit_log(&self) -> Result<AuditLog, ServeError> {
@@ -542,8 +527,8 @@ impl Server {
                 has_history = false;
             }
             if !has_history && let Ok(history) = self.service.recent_ends(None, "".into(), usize::MAX).await {
-                for event in history.into_iter().rev().map(HistoryEvent::from) {
-                    self.telemetry.statistics.add(&event.past, event.details);
+                for past in history.iter().rev() {
+                    self.telemetry.statistics.add(past);
                 }
                 has_history = true;
             }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue};
-use http::{Request, Response, StatusCode, Uri, Version};
+use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -75,7 +75,7 @@ impl Transport {
             };
             match accepted {
                 Ok(accepted) => {
-                    if let Some(io) = connections.admit_or_refuse(accepted) {
+                    if let Some(io) = connections.admit(accepted) {
                         let task = TaskGroup::default();
                         task.spawn(Arc::clone(&this).serve(io, task.clone()));
                     }
@@ -132,11 +132,6 @@ impl Transport {
             .extensions_mut()
             .insert(RequestConnection(Arc::clone(&connection)));
 
-        // Version 0.1 had this RPC in `AdminService`. Rewrite the path, because adding the method to the .proto file
-        // would break existing implementations of that service.
-        if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
-            *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
-        }
         let is_for_locks = request.uri().path().starts_with(LOCK_CALLS);
         // Both services are always ready, so `poll_ready` is not needed.
         let responding: BoxFuture<'static, Result<Response<Body>, Infallible>> = match &self.locks {

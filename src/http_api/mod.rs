@@ -35,7 +35,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::text::printable_json;
 use codec::DynamicCodec;
 use json::{InvalidField, convert_uuid, find_invalid, parse_body};
@@ -414,7 +414,7 @@ fn to_message(method: &MethodDescriptor, json: &Value) -> Result<DynamicMessage,
     let Some(InvalidField { name, problem }) = invalid else {
         return Err(Status::invalid_argument(error.to_string()));
     };
-    let failure = Failure::new(ErrorReason::MalformedRequest, format!("{name}: {problem}"));
+    let failure = ApiError::new(ErrorReason::MalformedRequest, format!("{name}: {problem}"));
     Err(failure.with("field", name).into())
 }
 

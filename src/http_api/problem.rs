@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::ROUTES;
-use crate::status::{ErrorReason, REASON_TRAILER, Reason};
+use crate::status::{ErrorReason, REASON_TRAILER};
 use crate::text::printable_json;
 
 /// Response extension that asks the middleware to log this rejected request.
@@ -130,7 +130,7 @@ impl From<Status> for Problem {
         let reason = details
             .as_ref()
             .map_or(ErrorReason::MalformedRequest.name(), |info| &info.reason);
-        let status_code = if reason == Reason::WrongPartition.name() {
+        let status_code = if reason == ErrorReason::WrongPartition.name() {
             StatusCode::MISDIRECTED_REQUEST
         } else {
             http_status(status.code())

@@ -81,7 +81,7 @@ impl Service {
         if is_queue_frozen {
             census.frozen_waiters = key.unpromoted_waiters();
         }
-        if self.options().is_permanent(key.name()) {
+        if self.config().is_permanent(key.name()) {
             return census;
         }
 

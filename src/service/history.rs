@@ -11,10 +11,10 @@ use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
 
+use super::Service;
 use super::shard::Priority;
-use super::{EndDetails, Service};
 use crate::status::ApiError;
-use crate::store::{ExplainedTicket, HistoryQuery, PastTicket};
+use crate::store::{HistoryQuery, PastTicket};
 use crate::system::clock::unix_seconds;
 
 pub(crate) struct HistoryFilter {
@@ -52,7 +52,7 @@ impl HistoryFilter {
 /// A hold or a wait that has ended.
 pub(crate) struct HistoryEvent {
     pub past: PastTicket,
-    pub details: EndDetails,
+
     /// The job record, or `None` if the request was not a job.
     pub recorded: Option<Recorded>,
 }
@@ -102,10 +102,10 @@ impl Service {
         key: Option<Arc<str>>,
         prefix: Arc<str>,
         limit: usize,
-    ) -> Result<Vec<ExplainedTicket>, ApiError> {
+    ) -> Result<Vec<PastTicket>, ApiError> {
         self.require_active()?;
         let query = self.history_query(key, prefix, limit);
-        let found = self.store().explained_history(query).await;
+        let found = self.store().history(query).await;
         let found = found.map_err(|error| ApiError::from(&error))?;
         self.pace_reads(found.len()).await;
         Ok(found)
@@ -137,7 +137,7 @@ impl Service {
                 .await?;
         }
 
-        let recent_tickets = BTreeSet::from_iter(recent.iter().map(|ended| ended.past.ticket));
+        let recent_tickets = BTreeSet::from_iter(recent.iter().map(|past| past.ticket));
         let find = |rules: &Rules| self.find_records(rules, filter, &recent_tickets);
         let found = match &filter.key {
             Some(key) => vec![self.read(key, Priority::High, |rules, _| find(rules)).await?],
@@ -162,7 +162,7 @@ impl Service {
 
     /// Merges the store's recently finished tickets (newest first) with the job records. A job that is in both appears
     /// only once.
-    fn merge(&self, recent: Vec<ExplainedTicket>, records: impl Iterator<Item = Recorded>) -> Vec<HistoryEvent> {
+    fn merge(&self, recent: Vec<PastTicket>, records: impl Iterator<Item = Recorded>) -> Vec<HistoryEvent> {
         let mut events = Vec::new();
         let mut by_ticket = BTreeMap::new();
         for recorded in records {
@@ -177,8 +177,8 @@ impl Service {
         // Order: the store lists each shard's tickets in the order in which they finished. To preserve that order,
         // positions never decrease within a shard.
         let mut latest_positions: HashMap<u32, Position> = HashMap::new();
-        for ended in recent.into_iter().rev() {
-            let mut event = HistoryEvent::from(ended);
+        for past in recent.into_iter().rev() {
+            let mut event = HistoryEvent { past, recorded: None };
             let key = &event.past.spec.key;
             let latest = latest_positions.entry(self.shards().shard_of(key)).or_default();
             let mut position = Position {
@@ -207,7 +207,7 @@ impl Service {
     fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
         let count = filter.limit + 1;
         // A key's runs are sorted by token. Its recent runs can have ended in another order, if they shared the lock.
-        let per_key_max = count + self.options().runs.runs_per_key_max;
+        let per_key_max = count + self.config().runs.runs_per_key_max;
         let mut runs = Vec::new();
         for of_key in self.own_runs(filter.runs_in(rules).into_iter()) {
             match of_key.first() {
@@ -369,47 +369,21 @@ impl HistoryEvent {
     pub(crate) fn is_failure(&self) -> bool {
         let end = &self.past.end;
         match &end.reason {
-            None => end.outcome.status == OutcomeStatus::Failure && !self.details.is_stopped,
+            None => end.outcome.status == OutcomeStatus::Failure && !self.past.is_stopped,
             Some(EndReason::Lost(reason)) => *reason != LostReason::NotAcked,
             Some(EndReason::Refused(_)) => false,
         }
     }
 }
 
-impl From<ExplainedTicket> for HistoryEvent {
-    fn from(ended: ExplainedTicket) -> Self {
-        Self {
-            past: ended.past,
-            details: EndDetails {
-                cause: ended.cause,
-                is_stopped: ended.is_stopped,
-                revoked: ended.revoked,
-            },
-            recorded: None,
-        }
-    }
-}
-
 impl From<Recorded> for HistoryEvent {
     fn from(recorded: Recorded) -> Self {
-        let mut details = EndDetails::default();
         let past = match &recorded {
-            Recorded::Run(run) => {
-                details.is_stopped = run.is_stopped;
-                details.revoked.clone_from(&run.revoked);
-                ticket_of_run(run)
-            }
-            Recorded::Skip(skip) => {
-                details.cause = match &*skip.cause {
-                    Cause::Missed(miss) => miss.cause.clone(),
-                    _ => Some(Arc::clone(&skip.cause)),
-                };
-                ticket_of_skip(skip)
-            }
+            Recorded::Run(run) => ticket_of_run(run),
+            Recorded::Skip(skip) => ticket_of_skip(skip),
         };
         Self {
             past,
-            details,
             recorded: Some(recorded),
         }
     }
@@ -422,13 +396,20 @@ fn ticket_of_run(run: &Run) -> PastTicket {
         token: Some(run.token),
         spec: Arc::clone(&run.spec),
         end: run.end.clone(),
+        cause: None,
+        is_stopped: run.is_stopped,
+        revoked: run.revoked.clone(),
     }
 }
 
 fn ticket_of_skip(skip: &Skip) -> PastTicket {
-    let (reason, token) = match &*skip.cause {
-        Cause::Missed(miss) => (miss.reason.clone(), miss.token),
-        _ => (EndReason::Refused(RefusedReason::Replaced), None),
+    let (reason, token, cause) = match &*skip.cause {
+        Cause::Missed(miss) => (miss.reason.clone(), miss.token, miss.cause.clone()),
+        _ => (
+            EndReason::Refused(RefusedReason::Replaced),
+            None,
+            Some(Arc::clone(&skip.cause)),
+        ),
     };
     PastTicket {
         unix_seconds: skip.unix_seconds,
@@ -440,5 +421,8 @@ fn ticket_of_skip(skip: &Skip) -> PastTicket {
             reason: Some(reason),
             outcome: Outcome::default(),
         },
+        cause,
+        is_stopped: false,
+        revoked: None,
     }
 }

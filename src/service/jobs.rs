@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use ticketlock_core::Shard as Rules;
-use ticketlock_core::job::Run;
+use ticketlock_core::job::{MonitoredJob, Run};
 use ticketlock_core::types::Token;
 
 use super::Service;
-use super::context::monitored_jobs::MonitoredJob;
+
 use super::history::{History, Recorded};
 use super::prefix_set::PrefixSet;
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::status::ApiError;
 
 impl Service {
@@ -37,9 +37,9 @@ impl Service {
         jobs
     }
 
-    pub(crate) fn set_monitored_jobs(&self, options: &ServerOptions) {
+    pub(crate) fn set_monitored_jobs(&self, config: &ServerConfig) {
         let context = &self.shards.context;
-        context.monitored_jobs.replace(options, &*context.store);
+        context.monitored_jobs.replace(config, &*context.store);
     }
 
     /// Returns the Unix time of the latest failed run of any key, or zero if there is none. Excludes keys under
@@ -90,7 +90,7 @@ impl Service {
     fn find_jobs(&self, rules: &Rules, prefixes: &PrefixSet, limit: usize, runs_max: usize) -> FoundJobs {
         let keys = self.own_runs(prefixes.runs_in(rules));
         let mut ranked: Vec<_> = keys
-            .map(|runs| (JobRank::of(runs, runs_max, self.options()), runs))
+            .map(|runs| (JobRank::of(runs, runs_max, self.config()), runs))
             .collect();
         let total = ranked.len();
         ranked.sort_unstable_by_key(|(rank, _)| *rank);
@@ -135,10 +135,10 @@ enum JobFailure {
 
 impl JobRank {
     /// Ranks a key by its `runs`, which are ordered oldest first. Only the latest `runs_max` are considered.
-    fn of(runs: &[Arc<Run>], runs_max: usize, options: &ServerOptions) -> Self {
+    fn of(runs: &[Arc<Run>], runs_max: usize, config: &ServerConfig) -> Self {
         let is_stopped = runs
             .last()
-            .is_some_and(|run| run.is_stopped && !options.is_permanent(&run.spec.key));
+            .is_some_and(|run| run.is_stopped && !config.is_permanent(&run.spec.key));
         let mut latest_first = runs.iter().rev().take(runs_max);
         let failure = match latest_first.position(|run| run.is_failure()) {
             Some(0) => JobFailure::InLatestRun,

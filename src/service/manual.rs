@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use ticketlock_core::command::{Command, LockRequest, Reply};
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::shard::{ManualChange, ManualHold};
 use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, TicketId};
 
@@ -13,7 +12,7 @@ use crate::status::ApiError;
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 /// Appended to the operator's name to form the owner of a manual hold.
-// Do not change this text: existing versions parse it, and it is persisted in stores.
+// Do not change this text: clients parse it, and it is persisted in stores.
 const OWNER_SUFFIX: &str = " (by hand)";
 const REASON_METADATA: &str = "reason";
 /// This metadata key and the next record who extended or released another operator's hold.
@@ -42,8 +41,7 @@ pub(crate) struct ChangedHold {
 }
 
 impl Service {
-    /// Requests a manual hold for the operator `by` and returns its ticket, which may still be queued. `options` must
-    /// set `is_manual`.
+    /// Requests a manual hold for the operator `by` and returns its ticket, which may still be queued.
     pub(crate) async fn hold(
         &self,
         key: Arc<str>,
@@ -51,18 +49,17 @@ impl Service {
         by: &str,
         reason: &str,
         end: ManualEnd,
-        options: RequestOptions,
     ) -> Result<TicketId, ApiError> {
         let spec = LockSpec {
             mode,
             wait_timeout: Some(end.left),
             on_disconnect: OnDisconnect::Lease,
             metadata: metadata(reason, end).into(),
+            is_manual: true,
             ..LockSpec::exclusive(key, format!("{by}{OWNER_SUFFIX}"))
         };
         let shard = self.shards.for_key(&spec.key);
-        let request = LockRequest::new(spec, end.left).with(options);
-        let command = request.map(|request| Command::Lock(Box::new(request)));
+        let command = Command::Lock(LockRequest::new(spec, end.left));
         match shard.call_and_wait(command).await? {
             Reply::Lock(Ok(Some(ticket))) => Ok(ticket),
             Reply::Lock(Err(refusal)) => Err(ApiError::Refused(refusal)),

@@ -15,7 +15,6 @@
 //! | health warnings | `warnings` |
 //! | graceful shutdown | `shutdown` |
 //! | standby mode | `standby` |
-//! | public API that applications use but the server does not | `released` |
 //!
 //! Shared state lives in `context/`. Mutexes and channels come from [`crate::sync`]. Dependencies point one way, from
 //! `streams` to `shard` to `context`.
@@ -33,7 +32,6 @@ pub(crate) mod manual;
 mod partition;
 mod pause;
 pub(crate) mod prefix_set;
-mod released;
 mod revokes;
 mod shard;
 mod shutdown;
@@ -46,32 +44,28 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use futures_util::future::join_all;
-use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, Unlock, UnlockReply};
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{KeyView, Obstacle, PendingRevoke, TokenView, UnlockDetails};
+use ticketlock_core::command::{ForceReply, LockRequest, Removal, Renew, Reply, TryReply, Unlock, UnlockReply};
+use ticketlock_core::control::Notice;
+use ticketlock_core::output::{KeyView, PendingRevoke, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
+use ticketlock_core::types::{TicketId, Time, Token};
 use ticketlock_core::{Command, Shard as Rules};
 
+use crate::config::ServerConfig;
 use crate::config::limits::Limits;
-use crate::config::{ServerConfig, ServerOptions};
 use crate::status::ApiError;
 use crate::store::{Role, Store, StoreError};
 use crate::sync::{Notify, oneshot};
 
 pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
-pub(crate) use context::KeyState;
-pub(crate) use context::monitored_jobs::MonitoredJob;
-pub(crate) use context::observer::EndDetails;
+
 pub use context::observer::{NoObserver, Observer};
 pub(crate) use history::{History, HistoryEvent, HistoryFilter, Recorded};
-pub use released::{CallReply, Explanation, LockItem, ServiceError, SessionItem};
-pub(crate) use shard::{Cycle, DetailedWatchEvent, StreamItem, TicketEvent, Tried, WaitChain};
-pub use shard::{HeartbeatResult, WatchEvent, WatchKind};
-pub(crate) use streams::LockUpdate;
-pub use streams::{DetachProbe, LockStream, Session, WatchStream};
+pub(crate) use shard::{Cycle, WaitChain};
+pub use shard::{HeartbeatResult, StreamItem, WatchEvent, WatchKind};
+pub use streams::{DetachProbe, LockStream, LockUpdate, Session, WatchStream};
 
 use context::Context;
 use shard::{Priority, Shard, Shards};
@@ -89,7 +83,8 @@ pub struct Service {
 }
 
 /// The result of a successful renewal.
-pub(crate) struct RenewedLease {
+#[derive(Debug, PartialEq, Eq)]
+pub struct RenewedLease {
     pub left: Duration,
     /// Set if an operator has asked the holder to release the lock (T9).
     pub revoke: Option<PendingRevoke>,
@@ -98,16 +93,16 @@ pub(crate) struct RenewedLease {
 impl Service {
     /// Acquires all shards from the store and starts serving them. Returns an error if a shard cannot be acquired. Once
     /// started, shards recover from failures automatically. Must be called within a tokio runtime.
-    pub(crate) async fn start_with(
+    pub async fn start(
         store: Arc<dyn Store>,
         config: Arc<ServerConfig>,
-        options: ServerOptions,
+
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, StoreError> {
         let boot_id = ids.draw_id();
-        let context = Arc::new(Context::new(store, config, options, clock, ids, observer));
+        let context = Arc::new(Context::new(store, config, clock, ids, observer));
         let shards = Arc::new(Shards::new(Arc::clone(&context)));
 
         if context.is_shared {
@@ -159,11 +154,7 @@ impl Service {
 
     /// Requests a lock, or attaches to an earlier request with the same request ID. Dropping this future or the
     /// returned stream closes the stream and triggers the `on_disconnect` policy.
-    pub(crate) async fn lock_with_options(
-        &self,
-        request: WithOptions<LockRequest>,
-        probe: DetachProbe,
-    ) -> Result<LockStream, ApiError> {
+    pub async fn lock(&self, request: LockRequest, probe: DetachProbe) -> Result<LockStream, ApiError> {
         LockStream::open(&self.sessions, request, probe).await
     }
 
@@ -175,33 +166,27 @@ impl Service {
 
     /// Acquires the lock if it is immediately available. Otherwise, the reply says what blocks the request, such as the
     /// current holder.
-    pub(crate) async fn try_lock_with_options(&self, mut request: WithOptions<LockRequest>) -> Result<Tried, ApiError> {
+    pub async fn try_lock(&self, mut request: LockRequest) -> Result<TryReply, ApiError> {
         request.stream = None;
-        self.shards.for_key(&request.spec.key).try_lock(&request).await
+        let shard = self.shards.for_key(&request.spec.key);
+        match shard.call_and_wait(Command::TryLock(request)).await? {
+            Reply::TryLock(reply) => reply.map_err(ApiError::Refused),
+            _ => Err(ApiError::Bug),
+        }
     }
 
     /// Unlocks a key or cancels a waiting request.
-    pub(crate) async fn unlock_with_options(
-        &self,
-        unlock: WithOptions<Unlock>,
-    ) -> Result<(UnlockReply, UnlockDetails), ApiError> {
+    pub async fn unlock(&self, unlock: Unlock) -> Result<UnlockReply, ApiError> {
         let shard = self.shards.for_key(&unlock.key);
-        let committed = shard.change_and_wait(|rules, now, steps| {
-            let reply = rules.apply_with_options(unlock.map(Command::Unlock), now, steps);
-            (reply, steps.unlock_details())
-        });
-        match committed.await? {
-            (Reply::Unlock(reply), details) => Ok((reply.map_err(ApiError::Refused)?, details)),
+        match shard.call_and_wait(Command::Unlock(unlock)).await? {
+            Reply::Unlock(reply) => reply.map_err(ApiError::Refused),
             _ => Err(ApiError::Bug),
         }
     }
 
     /// Renews a batch of leases. Returns the new lease for each item, in order, or `None` if the lock is not held.
     /// Every item is attempted. If any fails, the whole call returns that error, since the batch is safe to retry.
-    pub(crate) async fn renew_leases(
-        &self,
-        renewals: Vec<WithOptions<Renew>>,
-    ) -> Result<Vec<Option<RenewedLease>>, ApiError> {
+    pub async fn renew_leases(&self, renewals: Vec<Renew>) -> Result<Vec<Option<RenewedLease>>, ApiError> {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
@@ -219,7 +204,7 @@ impl Service {
                 drop(sender.send(not_held));
             } else if revoke.is_some() {
                 // Avoid the fast path, whose reply could expose the request before it is committed (G1).
-                shard.call(renew.map(Command::Renew), |result| drop(sender.send(result)));
+                shard.call(Command::Renew(renew), |result| drop(sender.send(result)));
             } else {
                 shard.renew(renew, |result| drop(sender.send(result)));
             }
@@ -240,7 +225,7 @@ impl Service {
     ///
     /// If `within` is nonzero, the hold continues and the holder is only asked to release the lock within that time.
     /// This call does not enforce the deadline.
-    pub(crate) async fn revoke_hold(
+    pub async fn revoke_hold(
         &self,
         key: Arc<str>,
         token: Token,
@@ -273,8 +258,7 @@ impl Service {
         let command = Command::CancelTicket {
             key: Arc::clone(&key),
             ticket,
-            reason: RefusedReason::Revoked,
-            by: Obstacle::Operator { by, message },
+            by: Removal::Operator(Notice::new(by, message)),
         };
         match self.shards.for_key(&key).call_and_wait(command).await? {
             Reply::CancelTicket(owner) => Ok(owner),
@@ -284,19 +268,14 @@ impl Service {
 
     /// Returns the state of a key, with at most `waiters_limit` waiters. If `caller` is set, the result also says
     /// whether that owner holds the key.
-    pub(crate) async fn read_key(
-        &self,
-        key: &str,
-        waiters_limit: usize,
-        caller: Option<&str>,
-    ) -> Result<KeyState, ApiError> {
+    pub async fn read_key(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ApiError> {
         let context = &self.shards.context;
         let read = |rules: &Rules, now| context.read_key(rules, key, waiters_limit, caller, now);
         self.read(key, Priority::Normal, read).await
     }
 
     /// Returns the state of a fencing token of a key.
-    pub(crate) async fn read_token(&self, key: &str, token: Token) -> Result<TokenView, ApiError> {
+    pub async fn read_token(&self, key: &str, token: Token) -> Result<TokenView, ApiError> {
         let read = self.read(key, Priority::High, |rules, now| {
             if rules.is_token_in_doubt(key, token) {
                 return Err(ApiError::LockInDoubt);
@@ -361,7 +340,7 @@ impl Service {
     /// Returns up to `limit` keys that start with `prefix` and sort after `after`, in byte order across all shards.
     /// Each key has at most `waiters_limit` waiters. The shards are read sequentially, so the page is not a consistent
     /// snapshot.
-    pub(crate) async fn list_keys(
+    pub async fn list_keys(
         &self,
         prefix: &str,
         after: Option<&str>,
@@ -401,7 +380,7 @@ impl Service {
     }
 
     /// Watches the keys under `prefix`. For each shard, the stream yields a snapshot followed by changes.
-    pub(crate) fn open_watch(&self, prefix: Arc<str>) -> Result<WatchStream, ApiError> {
+    pub fn open_watch(&self, prefix: Arc<str>) -> Result<WatchStream, ApiError> {
         self.require_active()?;
         Ok(WatchStream::open(&self.shards, prefix))
     }
@@ -483,7 +462,7 @@ impl Service {
     }
 
     /// Returns an error if this server is shutting down, or is a standby.
-    pub(crate) fn require_active(&self) -> Result<(), ApiError> {
+    pub fn require_active(&self) -> Result<(), ApiError> {
         match self.role() {
             _ if self.is_draining() => Err(ApiError::Draining),
             Some(Role::Standby { active_address }) => Err(self.shards.context.standby_error(active_address)),
@@ -517,10 +496,6 @@ impl Service {
     /// Replaces the limits. Changes to those in [`Limits::FIXED`] do not take effect.
     pub fn set_limits(&self, limits: Limits) {
         self.shards.context.limits.store(Arc::new(limits));
-    }
-
-    pub(crate) fn options(&self) -> &ServerOptions {
-        &self.shards.context.options
     }
 
     #[must_use]

@@ -179,14 +179,14 @@ impl Service {
         for view in views {
             // Order: remove the waiters first, because revoking a hold would grant the lock to the next waiter.
             for waiter in &view.waiters {
-                if waiter.connected && !waiter.spec.is_manual() {
+                if waiter.connected && !waiter.spec.is_manual {
                     let key = Arc::clone(&view.key);
                     self.remove_ticket(key, waiter.ticket, Arc::clone(&by), Arc::clone(&message))
                         .await?;
                 }
             }
             for holder in &view.holders {
-                if holder.connected && !holder.spec.is_manual() {
+                if holder.connected && !holder.spec.is_manual {
                     let key = Arc::clone(&view.key);
                     self.revoke_hold(key, holder.token, Arc::clone(&by), Arc::clone(&message), Duration::ZERO)
                         .await?;

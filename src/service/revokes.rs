@@ -25,12 +25,13 @@ impl Service {
         message: Arc<str>,
         within: Duration,
     ) -> Result<ForceReply, ApiError> {
-        let mut revoke = Revoke::default();
-        revoke.token = token;
-        revoke.by = by;
-        revoke.message = message;
-        revoke.within = within;
-        revoke.unix_time = unix_time();
+        let revoke = Revoke {
+            token,
+            by,
+            message,
+            within,
+            unix_time: unix_time(),
+        };
         let shard = self.shards.for_key(key);
         let requested = shard.change_and_wait(|rules, now, steps| {
             // Order: notify under the shard's mutex, so that the `enforce_revokes` task can read the shard only after

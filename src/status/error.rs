@@ -1,4 +1,4 @@
-//! `ApiError`, the internal error type that carries a failure from its origin to the gRPC status.
+//! `ApiError`, which carries a failure from its origin to the gRPC status.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,19 +7,14 @@ use std::time::Duration;
 use ticketlock_core::command::Refusal;
 use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
 
-use super::failure::Failure;
-use super::reason::{ErrorReason, Reason};
+use super::reason::ErrorReason;
 use crate::store::StoreError;
-
-/// The metadata key that preserves a reason for which [`ErrorReason`] has no variant. It is added when the error is
-/// converted to a status or a [`Failure`].
-const REASON_METADATA: &str = "reason";
 
 /// Why a call has failed. Its text is the message for users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ApiError {
+pub enum ApiError {
     /// The lock rules refuse the request.
-    #[error("{}", Failure::from(*.0).message)]
+    #[error("{}", describe_refusal(*.0))]
     Refused(Refusal),
     /// The lock rules refuse the change of a pool.
     #[error("{}", describe_pool_refusal(*.0))]
@@ -66,7 +61,7 @@ pub(crate) enum ApiError {
     /// An error whose message is supplied by the code that raises it, such as a validation error.
     #[error("{message}")]
     Described {
-        reason: Reason,
+        reason: ErrorReason,
         message: String,
         metadata: Vec<(&'static str, String)>,
     },
@@ -74,7 +69,7 @@ pub(crate) enum ApiError {
 
 impl ApiError {
     /// Creates an error without metadata.
-    pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Self {
+    pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
         Self::Described {
             reason,
             message: message.into(),
@@ -83,7 +78,7 @@ impl ApiError {
     }
 
     /// Adds an entry to the metadata.
-    pub(crate) fn with(self, name: &'static str, value: impl ToString) -> Self {
+    pub fn with(self, name: &'static str, value: impl ToString) -> Self {
         let mut metadata = self.metadata();
         metadata.push((name, value.to_string()));
         Self::Described {
@@ -93,7 +88,7 @@ impl ApiError {
         }
     }
 
-    pub(crate) fn not_active(active_address: Arc<str>) -> Self {
+    pub fn not_active(active_address: Arc<str>) -> Self {
         Self::NotActive {
             active_address,
             full_reason: None,
@@ -102,25 +97,25 @@ impl ApiError {
 
     /// Flags the error of a request that may have been committed. Without this flag, `DRAINING` and `NOT_ACTIVE`
     /// promise that the request had no effect. The reason stays the same, because clients use it to trigger failover.
-    pub(crate) fn with_unknown_outcome(self) -> Self {
+    pub fn with_unknown_outcome(self) -> Self {
         match self {
             Self::Draining | Self::NotActive { .. } => Self::OutcomeUnknown(Box::new(self)),
             other => other,
         }
     }
 
-    pub(crate) fn limit(reason: ErrorReason, limit: usize) -> Self {
+    pub fn limit(reason: ErrorReason, limit: usize) -> Self {
         let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         Self::LimitReached { reason, limit }
     }
 
     /// Creates an error for a field with an invalid value.
-    pub(crate) fn field(reason: Reason, field: &'static str, problem: impl std::fmt::Display) -> Self {
+    pub fn field(reason: ErrorReason, field: &'static str, problem: impl std::fmt::Display) -> Self {
         Self::new(reason, format!("{field}: {problem}")).with("field", field)
     }
 
     /// Creates the error for a key whose prefix belongs to another partition, which has servers at these addresses.
-    pub(crate) fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
+    pub fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
         let endpoints = addresses.join(",");
         let message = match endpoints.as_str() {
             "" => {
@@ -131,7 +126,7 @@ impl ApiError {
             }
             _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
         };
-        Self::new(Reason::WrongPartition, message)
+        Self::new(ErrorReason::WrongPartition, message)
             .with("partition", partition)
             .with("endpoints", endpoints)
             .with("prefix", prefix)
@@ -139,59 +134,43 @@ impl ApiError {
 
     /// Creates the error that ends a session whose client has lost a permission. The client then resumes its locks on a
     /// new session, and so learns which of them are still allowed.
-    pub(crate) fn rules_changed(denied: &Failure) -> Self {
-        let message = format!(
-            "the session was closed because the access rules changed: {}",
-            denied.message
-        );
-        Self::new(Reason::RulesChanged, message)
+    pub fn rules_changed(denied: &Self) -> Self {
+        let message = format!("the session was closed because the access rules changed: {denied}");
+        Self::new(ErrorReason::RulesChanged, message)
     }
 
-    pub(crate) fn reason(&self) -> Reason {
+    pub fn reason(&self) -> ErrorReason {
         match self {
-            Self::Refused(Refusal::TooManyJobIds { .. }) => Reason::TooManyJobIds,
-            Self::Refused(refusal) => Failure::from(*refusal).reason.into(),
-            Self::Pool(PoolRefusal::InUse) => Reason::PoolInUse,
-            Self::Pool(_) => Reason::InvalidPool,
-            Self::Draining => ErrorReason::Draining.into(),
-            Self::NotActive { .. } => ErrorReason::NotActive.into(),
+            Self::Refused(refusal) => describe_refusal(*refusal).reason(),
+            Self::Pool(PoolRefusal::InUse) => ErrorReason::PoolInUse,
+            Self::Pool(_) => ErrorReason::InvalidPool,
+            Self::Draining => ErrorReason::Draining,
+            Self::NotActive { .. } => ErrorReason::NotActive,
             Self::OutcomeUnknown(error) => error.reason(),
-            Self::StoreUnavailable => ErrorReason::StoreUnavailable.into(),
-            Self::StoreFull => ErrorReason::StoreFull.into(),
-            Self::StoreOverloaded => ErrorReason::ShardBusy.into(),
-            Self::PrefixMoving => Reason::PrefixMoving,
-            Self::LockInDoubt => Reason::LockInDoubt,
-            Self::Bug => ErrorReason::Bug.into(),
-            Self::Corrupt => ErrorReason::Corrupt.into(),
-            Self::LimitReached { reason, .. } => Reason::Released(*reason),
-            Self::Described { reason, .. } => *reason,
+            Self::StoreUnavailable => ErrorReason::StoreUnavailable,
+            Self::StoreFull => ErrorReason::StoreFull,
+            Self::StoreOverloaded => ErrorReason::ShardBusy,
+            Self::PrefixMoving => ErrorReason::PrefixMoving,
+            Self::LockInDoubt => ErrorReason::LockInDoubt,
+            Self::Bug => ErrorReason::Bug,
+            Self::Corrupt => ErrorReason::Corrupt,
+            Self::LimitReached { reason, .. } | Self::Described { reason, .. } => *reason,
         }
     }
 
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
-        self.reason().released().retry_after()
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.reason().retry_after()
     }
 
     /// Returns the metadata that clients receive.
-    pub(crate) fn sent_metadata(&self) -> HashMap<String, String> {
-        let entries = self.metadata_with_reason().into_iter();
+    pub fn sent_metadata(&self) -> HashMap<String, String> {
+        let entries = self.metadata().into_iter();
         entries.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    /// Converts the error for a public function that must return a [`Failure`]. A reason that [`ErrorReason`] lacks
-    /// becomes the closest one that it has. This is deliberately not a `From` conversion, so that `?` cannot change a
-    /// reason by accident.
-    pub(crate) fn into_released(self) -> Failure {
-        Failure {
-            reason: self.reason().released(),
-            message: self.to_string(),
-            metadata: self.metadata_with_reason(),
-        }
-    }
-
-    pub(crate) fn metadata(&self) -> Vec<(&'static str, String)> {
+    pub fn metadata(&self) -> Vec<(&'static str, String)> {
         match self {
-            Self::Refused(refusal) => Failure::from(*refusal).metadata,
+            Self::Refused(refusal) => describe_refusal(*refusal).metadata(),
             Self::NotActive { active_address, .. } => vec![("active_server", active_address.to_string())],
             Self::OutcomeUnknown(error) => [error.metadata(), vec![("outcome", "unknown".to_owned())]].concat(),
             Self::LimitReached { reason, limit } => {
@@ -199,29 +178,6 @@ impl ApiError {
             }
             Self::Described { metadata, .. } => metadata.clone(),
             _ => Vec::new(),
-        }
-    }
-
-    fn metadata_with_reason(&self) -> Vec<(&'static str, String)> {
-        let mut metadata = self.metadata();
-        let reason = self.reason();
-        if reason.is_later() {
-            metadata.insert(0, (REASON_METADATA, reason.name().to_owned()));
-        }
-        metadata
-    }
-}
-
-impl From<Failure> for ApiError {
-    fn from(failure: Failure) -> Self {
-        // Restore the original reason. An application can pass a result of `into_released` back in, and its clients
-        // must get the same status that the server would have sent.
-        let entry = failure.metadata.iter().find(|(name, _)| *name == REASON_METADATA);
-        let original_reason = entry.and_then(|(_, name)| Reason::from_name(name));
-        Self::Described {
-            reason: original_reason.unwrap_or(failure.reason.into()),
-            message: failure.message,
-            metadata: failure.metadata,
         }
     }
 }
@@ -241,6 +197,70 @@ fn describe_standby(active_address: &str, full_reason: Option<&str>) -> String {
         (Some(reason), _) => format!("this server is a standby, and no server can become active because {reason}"),
         (None, "") => "this server is a standby; the active server is unknown".to_owned(),
         (None, address) => format!("this server is a standby; the active server is {address}"),
+    }
+}
+
+/// Returns the reason, message and metadata of a refusal.
+fn describe_refusal(refusal: Refusal) -> ApiError {
+    match refusal {
+        Refusal::LockBySelf { token } => ApiError::new(
+            ErrorReason::LockBySelf,
+            "the owner already holds the key, and same_owner is REFUSE",
+        )
+        .with("fencing_token", token),
+        Refusal::CapacityMismatch { capacity: 0 } => ApiError::new(
+            ErrorReason::InvalidPermits,
+            "unknown pool: check the key with `ticketlock pool ls`, or define the pool with `ticketlock pool set`. \
+                 For a semaphore without a pool, set a capacity of at least 1",
+        )
+        .with("field", "capacity"),
+        Refusal::CapacityMismatch { capacity } => ApiError::new(
+            ErrorReason::CapacityMismatch,
+            format!(
+                "capacity: the key has capacity {capacity}, but this request specifies a different capacity or \
+                     asks for more permits. To resize a key that is in use, run `ticketlock pool set`; requests can \
+                     then omit the capacity"
+            ),
+        )
+        .with("capacity", capacity),
+        Refusal::ModeMismatch => ApiError::new(
+            ErrorReason::ModeMismatch,
+            "mode: the owner already holds the key with a different mode or number of permits",
+        ),
+        Refusal::RequestIdReused => ApiError::new(
+            ErrorReason::RequestIdReused,
+            "request_id: already used for a request with a different mode, permits, capacity or same_owner",
+        ),
+        Refusal::RequestIdRequired => ApiError::new(
+            ErrorReason::RequestIdRequired,
+            "request_id: missing; this owner has multiple claims on the lock, so specify which request to unlock",
+        ),
+        Refusal::QueueFull { limit } => ApiError::new(
+            ErrorReason::QueueFull,
+            format!("the queue is full: the limit is {limit} waiters per key (--waiters-per-key-max)"),
+        )
+        .with("limit", limit),
+        Refusal::TooManyClaims { limit } => ApiError::new(
+            ErrorReason::TooManyClaims,
+            format!("too many reentrant claims: the limit is {limit} per lock (--claims-per-hold-max)"),
+        )
+        .with("limit", limit),
+        Refusal::TooManyJobIds { pinned, is_key_full } => {
+            let setting = if is_key_full {
+                "protected-ids-per-key-max"
+            } else {
+                "protected-ids-max"
+            };
+            let message = format!(
+                "once: the job did not run because the server has no room for its ID: jobs still request {pinned} \
+                     earlier IDs of this key. Raise the server's --{setting}, or stop requesting IDs that are done"
+            );
+            ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", setting)
+        }
+        Refusal::Superseded => ApiError::new(
+            ErrorReason::Superseded,
+            "this stream was superseded by a newer stream for the same request",
+        ),
     }
 }
 

@@ -3,22 +3,17 @@
 //! Each error status contains a `google.rpc.ErrorInfo` with the domain `ticketlock` and a reason, which clients should
 //! use to handle the error. If the request can be repeated unchanged, the status also contains a
 //! `google.rpc.RetryInfo`.
-//!
-//! Inside the server, each error is an `ApiError`, which can have any reason. The public [`Failure`] only has the
-//! released reasons. Code that can fail for a later reason must therefore return an `ApiError`.
 
 mod error;
-mod failure;
+
 mod reason;
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
-pub(crate) use error::ApiError;
-pub use failure::Failure;
+pub use error::ApiError;
 pub use reason::ErrorReason;
-pub(crate) use reason::Reason;
 
 /// The domain in the `ErrorInfo` of all errors.
 pub const DOMAIN: &str = "ticketlock";
@@ -42,12 +37,6 @@ impl From<ApiError> for Status {
     }
 }
 
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        ApiError::from(failure).into()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -56,11 +45,10 @@ mod tests {
     use tonic::{Code, Status};
     use tonic_types::StatusExt;
 
-    use super::{ApiError, DOMAIN, ErrorReason, Failure, REASON_TRAILER, Reason};
-    use crate::service::ServiceError;
+    use super::{ApiError, DOMAIN, ErrorReason, REASON_TRAILER};
 
-    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a
-    /// retry delay.
+    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE, overload and
+    /// temporary refusals of a key have a retry delay.
     #[test]
     fn all_reasons_are_converted() {
         let mut names = BTreeSet::new();
@@ -71,7 +59,7 @@ mod tests {
             );
             assert_eq!(ErrorReason::from_name(reason.name()), Some(reason));
 
-            let status = Status::from(Failure::new(reason, "text").with("limit", 5));
+            let status = Status::from(ApiError::new(reason, "text").with("limit", 5));
             assert_eq!(status.code(), reason.code(), "{reason:?}");
             assert_ne!(status.code(), Code::Ok, "{reason:?}");
             let details = status.get_error_details();
@@ -86,41 +74,13 @@ mod tests {
             assert_eq!(trailer, Some(reason.name()));
             assert_eq!(
                 details.retry_info().is_some(),
-                reason.code() == Code::Unavailable || reason == ErrorReason::ShardBusy,
+                reason.code() == Code::Unavailable
+                    || matches!(
+                        reason,
+                        ErrorReason::ShardBusy | ErrorReason::PrefixMoving | ErrorReason::LockInDoubt
+                    ),
                 "{reason:?}"
             );
-        }
-    }
-
-    /// Goal: an error whose reason `ErrorReason` lacks produces the same status after a round trip through `Failure`.
-    #[test]
-    fn later_reasons_survive_the_released_form() {
-        for (error, nearest, code) in [
-            (
-                ApiError::wrong_partition("k", "", "p", &[]),
-                ErrorReason::InvalidKey,
-                Code::FailedPrecondition,
-            ),
-            (ApiError::PrefixMoving, ErrorReason::ShardBusy, Code::ResourceExhausted),
-        ] {
-            let released = error.clone().into_released();
-            assert_eq!(released.reason, nearest);
-            let restored = ApiError::from(released.clone());
-            assert_eq!(restored.reason(), error.reason());
-            assert_eq!(restored.sent_metadata(), error.sent_metadata());
-            assert_eq!(Status::from(released).code(), code);
-        }
-    }
-
-    /// Goal: a status's metadata repeats the reason if and only if `ErrorReason` has no variant for it.
-    #[test]
-    fn later_reasons_are_repeated_in_the_sent_metadata() {
-        for &reason in Reason::ALL {
-            let status = Status::from(ApiError::new(reason, "text"));
-            let info = status.get_details_error_info().expect("ErrorInfo");
-            assert_eq!(info.reason, reason.name());
-            let is_later = ErrorReason::from_name(reason.name()).is_none();
-            assert_eq!(info.metadata.get("reason"), is_later.then_some(&info.reason));
         }
     }
 
@@ -170,20 +130,17 @@ mod tests {
             Refusal::Superseded,
         ];
         let failures = [
-            ServiceError::Draining,
-            ServiceError::NotActive("http://10.0.0.2:8476".into()),
-            ServiceError::StoreUnavailable,
-            ServiceError::StoreFull,
-            ServiceError::Bug,
-            ServiceError::Corrupt,
-            ServiceError::LimitReached {
-                reason: "OVERLOADED",
-                limit: 1,
-            },
+            ApiError::Draining,
+            ApiError::not_active("http://10.0.0.2:8476".into()),
+            ApiError::StoreUnavailable,
+            ApiError::StoreFull,
+            ApiError::Bug,
+            ApiError::Corrupt,
+            ApiError::limit(ErrorReason::Overloaded, 1),
         ];
 
-        let errors = refusals.into_iter().map(ServiceError::Refused).chain(failures);
-        let reasons: Vec<ErrorReason> = errors.map(|error| Failure::from(error).reason).collect();
+        let errors = refusals.into_iter().map(ApiError::Refused).chain(failures);
+        let reasons: Vec<ErrorReason> = errors.map(|error| error.reason()).collect();
         assert_eq!(
             reasons.iter().collect::<BTreeSet<_>>().len(),
             reasons.len(),

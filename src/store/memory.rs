@@ -8,14 +8,12 @@
 
 use std::sync::Arc;
 
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::output::Step;
 use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
 use crate::store::shard_records::{ShardRecords, extra_records, take_ticket_extras};
-use crate::store::types::{ExplainedTicket, without_causes};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
@@ -118,10 +116,6 @@ impl Store for MemoryStore {
         })
     }
 
-    fn can_keep(&self, _options: &RequestOptions) -> bool {
-        true
-    }
-
     fn keeps_definitions(&self) -> bool {
         true
     }
@@ -158,10 +152,6 @@ impl Store for MemoryStore {
         Some(self)
     }
 
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
-        Box::pin(without_causes(self.explained_history(query)))
-    }
-
     fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
         let selected = (0..)
             .zip(&self.shards)
@@ -170,7 +160,7 @@ impl Store for MemoryStore {
         Box::pin(std::future::ready(Ok(gaps.max())))
     }
 
-    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
         let mut found = Vec::new();
         for (shard, stored) in (0..).zip(&self.shards) {
             if query.includes_shard(shard) {

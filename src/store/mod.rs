@@ -19,7 +19,6 @@ mod types;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{Change, Extra, ShardExtras};
 use ticketlock_core::types::TicketId;
 
@@ -35,8 +34,8 @@ pub use types::StoreCondition;
 pub(crate) use types::WakeFn;
 pub(crate) use types::extra_bytes;
 pub use types::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, ExplainedTicket, HistoryQuery, PastTicket, Role,
-    StoreError, StoreUsage, change_bytes,
+    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError, StoreUsage,
+    change_bytes,
 };
 
 /// Stores the records of all shards. Each shard has one writer at a time.
@@ -67,11 +66,6 @@ pub trait Store: Send + Sync + 'static {
     /// rejects new requests. `unsent` is the number of changes that the caller has not submitted to the store yet.
     fn is_overloaded(&self, _unsent: usize) -> bool {
         false
-    }
-
-    /// Returns false if this store cannot persist all lasting options in `options`. The server rejects such a request.
-    fn can_keep(&self, options: &RequestOptions) -> bool {
-        options.fit_into_records()
     }
 
     /// True if the store persists all extras passed to [`commit_with_extras`](Self::commit_with_extras). Otherwise, the
@@ -255,13 +249,6 @@ pub trait Store: Send + Sync + 'static {
     /// Returns recently ended holds and waits, newest first. A store retains only a limited number of them.
     fn history(&self, _query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
-    }
-
-    /// Like [`history`](Self::history), but includes the details from the commits' extras, such as why each ticket
-    /// ended.
-    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
-        let history = self.history(query);
-        Box::pin(async move { Ok(history.await?.into_iter().map(ExplainedTicket::from).collect()) })
     }
 
     /// Returns the Unix time in seconds up to which the history for this query may be incomplete, or `None` if it is

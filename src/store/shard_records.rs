@@ -13,7 +13,7 @@ use ticketlock_core::record::{
 use ticketlock_core::types::{TicketId, Token};
 
 use super::stored_extra::StoredExtra;
-use super::types::{ExplainedTicket, HistoryQuery, PastTicket};
+use super::types::{HistoryQuery, PastTicket};
 
 /// Bound: how many ended tickets a shard keeps as history. A higher limit would slow down all locks, because the
 /// tickets would be evicted from the CPU caches before they are freed.
@@ -57,7 +57,7 @@ pub(super) struct ShardRecords<Tag> {
     /// The extras that are stored as separate records, keyed by record number.
     extras: BTreeMap<u64, Tagged<StoredExtra, Tag>>,
     /// The most recently ended tickets, oldest first.
-    past: VecDeque<ExplainedTicket>,
+    past: VecDeque<PastTicket>,
     /// When the latest ticket that is missing from `past` ended, as Unix time in seconds.
     history_gap: Option<u64>,
 }
@@ -200,7 +200,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         // run's details there, because the history item can outlive the run record.
         if let Extra::PutRun(run) = &record
             && (run.is_stopped || run.revoked.is_some())
-            && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.past.ticket == run.ticket)
+            && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.ticket == run.ticket)
         {
             ended.is_stopped = run.is_stopped;
             ended.revoked.clone_from(&run.revoked);
@@ -269,18 +269,16 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                 self.note_lock_delay(&record, &end);
 
                 if self.past.len() >= PAST_TICKETS_MAX {
-                    let forgotten = self.past.pop_front().map(|ended| ended.past.unix_seconds);
+                    let forgotten = self.past.pop_front().map(|ended| ended.unix_seconds);
                     self.history_gap = self.history_gap.max(forgotten);
                 }
-                let past = PastTicket {
+                self.past.push_back(PastTicket {
                     unix_seconds: unix_seconds(),
                     ticket,
                     token: record.hold.map(|hold| hold.token),
                     spec: record.spec,
                     end,
-                };
-                self.past.push_back(ExplainedTicket {
-                    past,
+
                     cause,
                     is_stopped: false,
                     revoked: None,
@@ -301,9 +299,9 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
     }
 
     /// Returns the most recently ended tickets that match the query, newest first.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<ExplainedTicket> {
+    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
         let latest_first = self.past.iter().rev();
-        let matching = latest_first.filter(|ended| query.matches(&ended.past.spec.key));
+        let matching = latest_first.filter(|ended| query.matches(&ended.spec.key));
         matching.take(query.limit).cloned().collect()
     }
 

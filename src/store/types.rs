@@ -60,36 +60,11 @@ pub struct PastTicket {
     pub token: Option<Token>,
     pub spec: Arc<LockSpec>,
     pub end: TicketEnd,
-}
-
-/// An ended hold or wait, with the details for which [`PastTicket`] has no fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ExplainedTicket {
-    pub past: PastTicket,
     pub cause: Option<Arc<Cause>>,
     /// True for a run that was stopped on purpose.
     pub is_stopped: bool,
     /// The operator's revoke request that stopped the run, if any.
     pub revoked: Option<Arc<Notice>>,
-}
-
-impl From<PastTicket> for ExplainedTicket {
-    fn from(past: PastTicket) -> Self {
-        Self {
-            past,
-            cause: None,
-            is_stopped: false,
-            revoked: None,
-        }
-    }
-}
-
-/// Implements [`Store::history`](super::Store::history) for a store that keeps the causes.
-pub(super) async fn without_causes(
-    history: BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>>,
-) -> Result<Vec<PastTicket>, StoreError> {
-    Ok(history.await?.into_iter().map(|ended| ended.past).collect())
 }
 
 /// Selects the history of one key or of several.
@@ -116,8 +91,8 @@ impl HistoryQuery {
     }
 
     /// Merges the results from several shards, newest first, and applies the limit.
-    pub(super) fn merge(&self, mut found: Vec<ExplainedTicket>) -> Vec<ExplainedTicket> {
-        found.sort_by_key(|ended| std::cmp::Reverse(ended.past.unix_seconds));
+    pub(super) fn merge(&self, mut found: Vec<PastTicket>) -> Vec<PastTicket> {
+        found.sort_by_key(|ended| std::cmp::Reverse(ended.unix_seconds));
         found.truncate(self.limit);
         found
     }

@@ -113,7 +113,6 @@ pub fn unix_seconds() -> u64 {
 
 /// Formats a time of the wall clock in UTC. Times after the year 9999, which the format cannot represent, become its
 /// last second.
-#[doc(hidden)]
 #[must_use]
 pub fn rfc3339(unix_seconds: u64) -> String {
     const LAST_SECOND: u64 = 253_402_300_799;

@@ -1,6 +1,7 @@
 //! The values of metric labels: calls, results, modes and status codes.
 
 use ticketlock_core::cause::Cause;
+use ticketlock_core::output::Refused;
 use ticketlock_core::types::{Mode, RefusedReason};
 use tonic::Code;
 
@@ -150,9 +151,9 @@ pub(super) fn mode_label(mode: Mode) -> &'static str {
     }
 }
 
-pub(super) fn refused_label(reason: RefusedReason, cause: Option<&Cause>) -> &'static str {
-    match reason {
-        _ if matches!(cause, Some(Cause::Done(_))) => "already_done",
+pub(super) fn refused_label(refused: &Refused) -> &'static str {
+    match refused.reason {
+        _ if matches!(refused.cause.as_deref(), Some(Cause::Done(_))) => "already_done",
         RefusedReason::WouldWait => "would_wait",
         RefusedReason::WaitTimeout => "wait_timeout",
         RefusedReason::Cancelled => "cancelled",

@@ -13,7 +13,6 @@ mod outage_log;
 mod prefix_tree;
 mod prefixes;
 mod recorder;
-mod released;
 pub(crate) mod statistics;
 pub(crate) mod warning_log;
 
@@ -22,14 +21,15 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use ticketlock_core::cause::Cause;
-use ticketlock_core::command::UnlockReply;
+use ticketlock_core::command::{Released, UnlockReply};
+use ticketlock_core::output::Refused;
 use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
 
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::service::warnings::WarningKind;
 use crate::service::{Clock, Service};
-use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::status::{ApiError, ErrorReason};
 use crate::sync::{AtomicU64, DashMap, Mutex, Ordering};
 use activity::{Activity, Counts};
 use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
@@ -120,9 +120,10 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Creates all series whose labels are known in advance, including those for each monitored prefix. If `is_enabled`
-    /// is false, no metrics are recorded, but events are still logged.
-    pub(crate) fn with_options(clock: Clock, is_enabled: bool, options: &ServerOptions) -> Arc<Self> {
+    /// Creates all series whose labels are known in advance, including those for each monitored prefix. If metrics are
+    /// disabled, events are still logged.
+    pub(crate) fn new(clock: Clock, config: &ServerConfig) -> Arc<Self> {
+        let is_enabled = config.metrics;
         let recorder = Recorder::new(is_enabled);
         recorder.create_known_series();
         let mode = |mode: &'static str| ModeSeries {
@@ -141,7 +142,7 @@ impl Telemetry {
             exclusive: mode("exclusive"),
             shared: mode("shared"),
             permits: mode("permits"),
-            prefixes: PrefixMetrics::new(&recorder, options),
+            prefixes: PrefixMetrics::new(&recorder, config),
             handoff: recorder.histogram(&names::HANDOFF, &[]),
             handoffs: Handoffs::default(),
             statistics: Statistics::new(),
@@ -233,25 +234,20 @@ impl Telemetry {
     }
 
     /// Counts the error of a call, and converts it into a gRPC status.
-    #[must_use]
-    pub fn failure_status(&self, failure: Failure) -> Status {
-        self.error_status(failure.into())
-    }
-
     pub(crate) fn error_status(&self, error: ApiError) -> Status {
         self.count_error(error.reason());
         error.into()
     }
 
     /// Counts an error by its reason.
-    pub(crate) fn count_error(&self, reason: Reason) {
+    pub(crate) fn count_error(&self, reason: ErrorReason) {
         self.recorder.counter(&names::ERRORS, &[reason.name()]).increment(1);
     }
 
     /// Counts a lock request that ended without a grant.
-    pub(crate) fn count_refusal_because(&self, mode: Mode, reason: RefusedReason, cause: Option<&Cause>) {
+    pub(crate) fn count_refusal(&self, mode: Mode, refused: &Refused) {
         self.recorder
-            .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(reason, cause)])
+            .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(refused)])
             .increment(1);
     }
 
@@ -264,7 +260,11 @@ impl Telemetry {
     pub fn count_unlock(&self, reply: &UnlockReply) {
         let [released, cancelled, already_released, not_found, lock_by_other] = &self.unlocks;
         let counter = match reply {
-            UnlockReply::Released { .. } => released,
+            // The first attempt of a repeated unlock was already counted as `released`.
+            UnlockReply::Released(Released {
+                is_repetition: true, ..
+            }) => already_released,
+            UnlockReply::Released(_) => released,
             UnlockReply::Cancelled => cancelled,
             UnlockReply::AlreadyReleased { .. } => already_released,
             UnlockReply::NotFound => not_found,
@@ -386,7 +386,7 @@ impl Telemetry {
             recorder.gauge(&names::CERTIFICATE_EXPIRY, &[]).set(expiry as f64);
         }
 
-        if let Some(url) = &service.options().page_url
+        if let Some(url) = &service.config().page_url
             && service.active_for().is_some()
         {
             recorder.gauge(&names::PAGE_INFO, &[url]).set(1.0);

@@ -7,40 +7,33 @@ use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::Run;
-use ticketlock_core::output::{EffectDetails, KeyEvent, KeyEventKind};
+use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, RefusedReason, TicketId, Time};
 use tracing::{debug, error, info, warn};
 
 use super::histograms::gauge_value_of_size;
 use super::labels::{mode_label, refused_label};
 use super::{Telemetry, names};
-use crate::service::{EndDetails, Observer};
+use crate::service::Observer;
 use crate::store::StoreError;
 use crate::sync::{AtomicU64, DashMap, Ordering};
 use crate::system::clock::rfc3339;
 
 impl Observer for Telemetry {
-    fn key_changed(&self, shard: u32, key_event: &KeyEvent) {
-        self.key_changed_with_details(shard, key_event, None);
-    }
-
-    fn key_changed_with_details(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>) {
-        self.key_changed_at(shard, key_event, details, self.clock.now());
-    }
-
-    fn key_changed_at(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
-        let cause = details.and_then(|details| details.cause.as_deref());
+    fn key_changed(&self, shard: u32, key_event: &KeyEvent, arrived: Time) {
         if self.is_enabled {
-            self.count_key_event(shard, key_event, details, arrived);
+            self.count_key_event(shard, key_event, arrived);
         }
-        self.statistics.key_changed(key_event, || EndDetails::of(details));
-        if let Some(details) = details
-            && let Some(latest) = &details.run
-        {
-            for run in &details.forgotten_ids {
-                self.id_forgotten(run, run.is_recent_at(latest.unix_seconds));
+        self.statistics.key_changed(key_event);
+        if let Some(finished) = &key_event.finished {
+            for run in &finished.forgotten_ids {
+                self.id_forgotten(run, run.is_recent_at(finished.run.unix_seconds));
+            }
+            for key in &finished.forgotten_keys {
+                self.key_forgotten(key);
             }
         }
+
         let is_logged = match &key_event.kind {
             KeyEventKind::Lost { reason, .. } => {
                 matches!(reason, LostReason::Revoked { .. }) || self.losses_log.admits(self.clock.now())
@@ -49,7 +42,7 @@ impl Observer for Telemetry {
             _ => tracing::enabled!(tracing::Level::DEBUG),
         };
         if is_logged {
-            log_key_event(key_event, cause);
+            log_key_event(key_event);
         }
     }
 
@@ -85,16 +78,6 @@ impl Observer for Telemetry {
                 once = run.job.once.as_deref(),
                 note,
                 "{message}"
-            );
-        }
-    }
-
-    fn key_forgotten(&self, key: &str) {
-        self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
-        if self.forgetting_log.admits(self.clock.now()) {
-            warn!(
-                key,
-                "--job-keys-max reached; evicted this key's record of successful jobs, so those jobs can run again"
             );
         }
     }
@@ -240,7 +223,18 @@ impl Telemetry {
         }
     }
 
-    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
+    /// Counts and logs the eviction of a key's runs, which would still have caused jobs to be skipped.
+    fn key_forgotten(&self, key: &str) {
+        self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
+        if self.forgetting_log.admits(self.clock.now()) {
+            warn!(
+                key,
+                "--job-keys-max reached; evicted this key's record of successful jobs, so those jobs can run again"
+            );
+        }
+    }
+
+    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, arrived: Time) {
         let series = self.mode_series(key_event.spec.mode);
         let prefix = self.prefixes.series_of(&key_event.spec.key);
         match &key_event.kind {
@@ -271,11 +265,10 @@ impl Telemetry {
                     .increment(1);
                 self.handoffs.remove(shard, key_event.ticket);
             }
-            KeyEventKind::Left { reason, .. } => {
-                let cause = details.and_then(|details| details.cause.as_deref());
-                let is_frozen = details.is_some_and(|details| details.freeze.is_some());
-                self.count_refusal_because(key_event.spec.mode, *reason, cause);
-                self.prefixes.count_refusal(&key_event.spec.key, *reason, is_frozen);
+            KeyEventKind::Left { refused, was_frozen } => {
+                self.count_refusal(key_event.spec.mode, refused);
+                self.prefixes
+                    .count_refusal(&key_event.spec.key, refused.reason, *was_frozen);
             }
             KeyEventKind::Withdrawn => {
                 self.handoffs.remove(shard, key_event.ticket);
@@ -284,7 +277,7 @@ impl Telemetry {
     }
 }
 
-fn log_key_event(key_event: &KeyEvent, cause: Option<&Cause>) {
+fn log_key_event(key_event: &KeyEvent) {
     let key = &*key_event.spec.key;
     let owner = &*key_event.spec.owner;
     let waiters = key_event.waiters;
@@ -311,13 +304,13 @@ fn log_key_event(key_event: &KeyEvent, cause: Option<&Cause>) {
             );
         }
         KeyEventKind::Lost { reason, held } => log_loss(key_event, reason, millis(*held)),
-        KeyEventKind::Left { reason, .. } => {
+        KeyEventKind::Left { refused, .. } => {
             debug!(
                 key,
                 owner,
                 mode,
                 ticket,
-                reason = refused_label(*reason, cause),
+                reason = refused_label(refused),
                 waiters,
                 "waiter left"
             );
@@ -361,7 +354,8 @@ fn log_loss(key_event: &KeyEvent, reason: &LostReason, held_ms: u64) {
 fn client_and_metadata(spec: &LockSpec) -> (&str, String) {
     let pairs = spec.metadata.iter().map(|(name, value)| format!("{name}={value}"));
     let metadata = pairs.collect::<Vec<_>>().join(" ");
-    (spec.client.as_deref().unwrap_or("unknown"), metadata)
+    let fallback = if spec.is_manual { "operator" } else { "unknown" };
+    (spec.client.as_deref().unwrap_or(fallback), metadata)
 }
 
 fn lost_label(reason: &LostReason) -> &'static str {

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use crate::status::{ErrorReason, Reason};
+use crate::status::ErrorReason;
 use crate::store::StoreError;
 use crate::sync::Mutex;
 
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// The reasons that are summarized. They are expected in bulk on a standby, and during a shutdown, a store outage or a
 /// grant pause.
-const SUMMARIZED: [Reason; 5] = [
-    Reason::Released(ErrorReason::NotActive),
-    Reason::Released(ErrorReason::Draining),
-    Reason::Released(ErrorReason::StoreUnavailable),
-    Reason::Released(ErrorReason::StoreFull),
-    Reason::LockInDoubt,
+const SUMMARIZED: [ErrorReason; 5] = [
+    ErrorReason::NotActive,
+    ErrorReason::Draining,
+    ErrorReason::StoreUnavailable,
+    ErrorReason::StoreFull,
+    ErrorReason::LockInDoubt,
 ];
 
 /// Logs the first rejection for each summarized reason at once, and then a count per interval.

@@ -1,6 +1,7 @@
 //! Per-prefix metrics. A key is counted under its longest matching monitored prefix, or under `other` if none matches.
 
 use metrics::{Counter, Gauge, Histogram};
+use ticketlock_core::output::Refused;
 use ticketlock_core::types::RefusedReason;
 
 use super::histograms::gauge_value;
@@ -8,7 +9,7 @@ use super::labels::refused_label;
 use super::names;
 use super::prefix_tree::PrefixTree;
 use super::recorder::Recorder;
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::service::Service;
 use crate::service::census::Census;
 
@@ -28,7 +29,7 @@ pub(super) struct PrefixMetrics {
     tree: PrefixTree,
     monitored: Vec<PrefixSeries>,
     other: PrefixSeries,
-    options: ServerOptions,
+    config: ServerConfig,
 }
 
 /// The metrics that exist separately for each prefix.
@@ -48,10 +49,10 @@ pub(super) struct PrefixSeries {
 }
 
 impl PrefixMetrics {
-    pub(super) fn new(recorder: &Recorder, options: &ServerOptions) -> Self {
+    pub(super) fn new(recorder: &Recorder, config: &ServerConfig) -> Self {
         // Remove duplicates and `other`, because two groups with the same label would overwrite each other's gauges.
-        let mut prefixes: Vec<&str> = options.monitored_prefixes.iter().map(String::as_str).collect();
-        prefixes.retain(|prefix| *prefix != ServerOptions::OTHER_PREFIX);
+        let mut prefixes: Vec<&str> = config.monitored_prefixes.iter().map(String::as_str).collect();
+        prefixes.retain(|prefix| *prefix != ServerConfig::OTHER_PREFIX);
         prefixes.sort_unstable();
         prefixes.dedup();
 
@@ -61,8 +62,8 @@ impl PrefixMetrics {
                 .iter()
                 .map(|prefix| PrefixSeries::new(recorder, prefix))
                 .collect(),
-            other: PrefixSeries::new(recorder, ServerOptions::OTHER_PREFIX),
-            options: options.clone(),
+            other: PrefixSeries::new(recorder, ServerConfig::OTHER_PREFIX),
+            config: config.clone(),
         }
     }
 
@@ -82,7 +83,7 @@ impl PrefixMetrics {
 
         if is_frozen {
             series.frozen_refusals.increment(1);
-        } else if self.options.is_permanent(key) {
+        } else if self.config.is_permanent(key) {
             series.permanent_refusals.increment(1);
         } else {
             of_reason.increment(1);
@@ -113,7 +114,7 @@ impl PrefixSeries {
             grants: recorder.counter(&names::PREFIX_GRANTS, labels),
             wait: recorder.histogram(&names::PREFIX_WAIT, labels),
             hold: recorder.histogram(&names::PREFIX_HOLD, labels),
-            refusals: REFUSALS.map(|reason| (reason, refusals(refused_label(reason, None)))),
+            refusals: REFUSALS.map(|reason| (reason, refusals(refused_label(&Refused::new(reason))))),
             frozen_refusals: refusals("frozen"),
             permanent_refusals: refusals("permanent"),
             holders: recorder.gauge(&names::PREFIX_HOLDERS, labels),

@@ -5,7 +5,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::histograms::{Histograms, Total};
 use super::names::{self, Metric, MetricKind};
-use crate::status::Reason;
+use crate::status::ErrorReason;
 
 /// Required to register a series, but ignored by the exporter.
 const METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -76,7 +76,7 @@ impl Recorder {
         self.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(0);
         self.counter(&names::FORGOTTEN_RECENT_JOB_IDS, &[]).increment(0);
         self.counter(&names::TAKEOVERS, &[]).increment(0);
-        for reason in Reason::ALL {
+        for reason in ErrorReason::ALL {
             self.counter(&names::ERRORS, &[reason.name()]).increment(0);
         }
     }

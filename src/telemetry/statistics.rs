@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use ticketlock_core::cause::Cause;
+use ticketlock_core::control::Notice;
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{Outcome, TicketId};
 
-use crate::service::EndDetails;
 use crate::store::PastTicket;
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
@@ -78,7 +79,9 @@ pub(crate) struct PastSpan {
     pub owner: Arc<str>,
     pub is_manual: bool,
     pub end: TicketEnd,
-    pub details: EndDetails,
+    pub cause: Option<Arc<Cause>>,
+    pub is_stopped: bool,
+    pub revoked: Option<Arc<Notice>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +110,7 @@ impl Statistics {
     /// Records the hold or the wait that an event ends. Short ones are skipped if their budget is used up, but lost
     /// locks never are.
     #[inline]
-    pub(super) fn key_changed(&self, event: &KeyEvent, details: impl FnOnce() -> EndDetails) {
+    pub(super) fn key_changed(&self, event: &KeyEvent) {
         let (lasted, reason, outcome) = match &event.kind {
             KeyEventKind::Released { held, outcome } if self.take_from_budget(*held) => (*held, None, outcome.clone()),
             KeyEventKind::Lost { held, reason } => (*held, Some(EndReason::Lost(reason.clone())), Outcome::default()),
@@ -122,6 +125,7 @@ impl Statistics {
             KeyEventKind::Granted { .. } => None,
             _ => event.token,
         };
+        let run = event.finished.as_ref().map(|finished| &finished.run);
         let past = PastTicket {
             unix_seconds: unix_seconds(),
             ticket: event.ticket,
@@ -132,8 +136,11 @@ impl Statistics {
                 reason,
                 outcome,
             },
+            cause: None,
+            is_stopped: run.is_some_and(|run| run.is_stopped),
+            revoked: run.and_then(|run| run.revoked.clone()),
         };
-        self.add(&past, details());
+        self.add(&past);
     }
 
     /// Counts a span against the budget for its length. Returns false if that budget is used up. Long spans have no
@@ -150,7 +157,7 @@ impl Statistics {
     }
 
     /// Records a finished hold, or a wait if `past` has no token. Duplicates are ignored.
-    pub(crate) fn add(&self, past: &PastTicket, details: EndDetails) {
+    pub(crate) fn add(&self, past: &PastTicket) {
         let Some(set) = self.set_of(&past.spec.key) else { return };
         let mut set = set.lock();
         if !set.iter().any(|entry| entry.key == past.spec.key) {
@@ -168,7 +175,7 @@ impl Statistics {
         let Some(entry) = set.iter_mut().find(|entry| entry.key == past.spec.key) else {
             return;
         };
-        let is_new = entry.add(past, details);
+        let is_new = entry.add(past);
         drop(set);
         if is_new && matches!(past.end.reason, Some(EndReason::Lost(_))) {
             self.add_loss(past);
@@ -228,7 +235,7 @@ impl Statistics {
 impl KeyStatistics {
     /// Inserts a hold or wait in time order. Returns false if it is a duplicate, or if the list is full and all of its
     /// entries are newer.
-    fn add(&mut self, past: &PastTicket, details: EndDetails) -> bool {
+    fn add(&mut self, past: &PastTicket) -> bool {
         let (spans, spans_max) = match past.token {
             Some(_) => (&mut self.holds, HOLDS_PER_KEY),
             None => (&mut self.waits, WAITS_PER_KEY),
@@ -242,9 +249,11 @@ impl KeyStatistics {
             unix_seconds: past.unix_seconds,
             ticket: past.ticket,
             owner: Arc::clone(&past.spec.owner),
-            is_manual: past.spec.stored_options().is_manual,
+            is_manual: past.spec.is_manual,
             end: past.end.clone(),
-            details,
+            cause: past.cause.clone(),
+            is_stopped: past.is_stopped,
+            revoked: past.revoked.clone(),
         };
         spans.insert(position, span);
         spans.truncate(spans_max);
@@ -299,6 +308,9 @@ mod tests {
                 reason: reason.map(EndReason::Lost),
                 outcome: Outcome::default(),
             },
+            cause: None,
+            is_stopped: false,
+            revoked: None,
         }
     }
 
@@ -308,26 +320,14 @@ mod tests {
     fn busy_keys_push_out_no_others() {
         let statistics = Statistics::new();
         for ticket in 1..=3 {
-            statistics.add(&hold("deploy", ticket, 60_000, None), EndDetails::default());
+            statistics.add(&hold("deploy", ticket, 60_000, None));
         }
-        statistics.add(
-            &hold("deploy", 4, 3_600_000, Some(LostReason::Expired)),
-            EndDetails::default(),
-        );
+        statistics.add(&hold("deploy", 4, 3_600_000, Some(LostReason::Expired)));
 
         for ticket in 0..30_000 {
-            statistics.add(
-                &hold(&format!("once/{ticket}"), ticket, 7_200_000, None),
-                EndDetails::default(),
-            );
-            statistics.add(
-                &hold(&format!("busy/{}", ticket / 3), ticket, 200, None),
-                EndDetails::default(),
-            );
-            statistics.add(
-                &hold("flaky", ticket, 5, Some(LostReason::Disconnected)),
-                EndDetails::default(),
-            );
+            statistics.add(&hold(&format!("once/{ticket}"), ticket, 7_200_000, None));
+            statistics.add(&hold(&format!("busy/{}", ticket / 3), ticket, 200, None));
+            statistics.add(&hold("flaky", ticket, 5, Some(LostReason::Disconnected)));
         }
 
         let median = Duration::from_secs(60);
@@ -347,9 +347,9 @@ mod tests {
         let statistics = Statistics::new();
         for ticket in 0..40 {
             let past = hold("backup", ticket, if ticket % 5 == 0 { 900_000 } else { 10_000 }, None);
-            statistics.add(&past, EndDetails::default());
+            statistics.add(&past);
             // Add each hold twice, as happens when the store's history is merged in.
-            statistics.add(&past, EndDetails::default());
+            statistics.add(&past);
         }
         assert_eq!(
             statistics.limits(|key| key.starts_with('b')),

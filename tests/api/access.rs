@@ -366,7 +366,7 @@ async fn a_hanging_store_delays_no_renewal_by_token() {
 
     faults.hold_all_commits();
     let waiter = tokio::spawn(async move { other.lock("deploy/k").await });
-    let has_waiter = async || !server.service.longest_hold_and_wait().1.is_zero();
+    let has_waiter = async || server.service.totals().iter().any(|shard| shard.waiters > 0);
     wait_until_async("a request that is not committed", has_waiter).await;
 
     let renewed = deploy.renew("deploy/k", guard.fencing_token(), None).await;

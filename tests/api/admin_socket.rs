@@ -10,9 +10,9 @@ use test_support::calls::{expect_error, request};
 use test_support::server::{TestServer, config, start_server};
 use ticketlock::access::hash;
 use ticketlock::config::AdminAccess;
-use ticketlock::grpc::ErrorReason;
 use ticketlock::grpc::admin_socket::AdminSocket;
 use ticketlock::grpc::connection::Listen as _;
+use ticketlock::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;
@@ -34,7 +34,7 @@ async fn start_at(socket: &Path, access: Option<&Path>) -> TestServer {
 }
 
 async fn holders(server: &TestServer, key: &str) -> u64 {
-    let state = server.service.get(key, 0, None).await;
+    let state = server.service.read_key(key, 0, None).await;
     state.expect("answered").holders_total
 }
 

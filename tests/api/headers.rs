@@ -6,7 +6,7 @@ use prost::Message as _;
 use test_support::calls::{expect_error, hold, message, queued, request};
 use test_support::server::{TestServer, start_server};
 use ticketlock::config::ServerConfig;
-use ticketlock::grpc::ErrorReason;
+use ticketlock::status::ErrorReason;
 use ticketlock_proto::v1;
 use tonic::Status;
 use tonic::body::Body;

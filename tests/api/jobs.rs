@@ -1,24 +1,19 @@
 //! Goal: each way to request a lock reports that its job is done, and no server accepts options that it cannot honour.
 
 mod causes;
-mod earlier_store;
 mod forget;
 mod history;
 mod protection;
 mod unknown_results;
 
-use std::sync::Arc;
-
-use test_support::calls::{code_and_reason, expect_error, lock, request};
-use test_support::server::{config, memory_store, start_server, start_server_over};
-use ticketlock::grpc::ErrorReason;
+use test_support::calls::{code_and_reason, lock, request};
+use test_support::server::{config, start_server};
 use ticketlock_client::{Client, Outcome};
 use ticketlock_proto::v1;
 use tonic::Code;
 
 use crate::access::with_token;
 use crate::site::{Site, unlock_with};
-use earlier_store::EarlierStore;
 
 fn try_once(key: &str, id: &str) -> v1::TryLockRequest {
     v1::TryLockRequest {
@@ -93,15 +88,4 @@ async fn invalid_jobs_name_their_field() {
         );
         assert!(status.message().starts_with(field), "{status}");
     }
-}
-
-#[tokio::test]
-async fn a_store_without_runs_only_refuses_what_depends_on_them() {
-    let config = config(|_| {});
-    let server = start_server_over(Arc::new(EarlierStore(memory_store(&config))), config).await;
-    let (mut locks, mut request) = (server.locks().await, request("k", "o"));
-    request.record_run = true;
-    drop(lock(&mut locks, request.clone()).await.expect("accepted"));
-    request.once = Some("monday".to_owned());
-    expect_error(lock(&mut locks, request).await, ErrorReason::Unimplemented);
 }

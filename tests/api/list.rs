@@ -4,7 +4,7 @@ use test_support::calls::{LockClient, event, expect_error, hold, lock, proto_dur
 use test_support::server::start_server;
 use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
-use ticketlock::grpc::ErrorReason;
+use ticketlock::status::ErrorReason;
 use ticketlock_proto::v1;
 use tonic::transport::Endpoint;
 

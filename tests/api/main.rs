@@ -22,7 +22,6 @@ mod operators;
 mod overload;
 mod proxied;
 mod reflection;
-mod released;
 mod removed_rules;
 mod session;
 mod session_heartbeats;

@@ -6,13 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use test_support::calls::{self, expect_error, hold, lock, request};
 use test_support::server::{config, start_server};
 use test_support::wait::wait_until_async;
-use ticketlock::config::AdminAccess;
-use ticketlock::grpc::ErrorReason;
+use ticketlock::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
-use ticketlock_proto::v1::operator_service_client::OperatorServiceClient;
-
-use crate::errors::start_server_with_faults;
 
 fn force(key: &str, token: u64) -> v1::ForceUnlockRequest {
     v1::ForceUnlockRequest {
@@ -126,22 +122,4 @@ async fn operations_without_record_are_refused() {
     assert_eq!(status, v1::TokenStatus::Valid);
     let mut other = lock(&mut locks, request("other", "a")).await.expect("taken");
     calls::granted(&mut other).await;
-}
-
-/// Goal: a request with an option that the store cannot keep is refused and leaves nothing behind. Other requests work.
-#[tokio::test]
-async fn an_option_that_the_store_cannot_keep_is_refused() {
-    let (server, faults) = start_server_with_faults(|config| config.admin = AdminAccess::AllClients).await;
-    let mut operator = OperatorServiceClient::new(server.channel().await);
-    let by_hand = |key: &str| v1::HoldRequest {
-        permits: 0,
-        key: key.into(),
-        duration: calls::proto_duration(60, 0),
-        reason: "maintenance".into(),
-        by: "ann".into(),
-    };
-    assert!(operator.hold(by_hand("kept")).await.expect("taken").get_ref().is_held);
-    faults.lose_options();
-    expect_error(operator.hold(by_hand("k")).await, ErrorReason::Unimplemented);
-    drop(hold(&mut server.locks().await, "k", "client").await);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use test_support::calls::{code_and_reason, event, granted, hold, lock, message, proto_duration, request};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, lock_call};
-use ticketlock::grpc::ErrorReason;
+use ticketlock::status::ErrorReason;
 use ticketlock_client::Client;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
@@ -40,7 +40,7 @@ async fn only_the_client_renews_if_it_says_so() {
     let mut silent = lock(&mut locks, short("silent", true)).await.expect("taken");
     granted(&mut silent).await;
     assert!(matches!(event(&mut silent).await, Event::Lost(lost) if lost.reason() == v1::LostReason::Expired));
-    let kept = server.service.get("kept", 1, None).await.expect("answered");
+    let kept = server.service.read_key("kept", 1, None).await.expect("answered");
     assert_eq!(kept.holders.len(), 1);
 }
 

@@ -8,8 +8,8 @@ use test_support::calls::{self, code_and_reason, expect_error, granted, queued, 
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
 use ticketlock::access::hash;
-use ticketlock::grpc::ErrorReason;
 use ticketlock::limits::Limits;
+use ticketlock::status::ErrorReason;
 use ticketlock_client::Outcome;
 use ticketlock_proto::v1;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -106,7 +106,7 @@ async fn plain_streams_end() {
             }
         };
         assert_eq!(error.code(), Code::PermissionDenied);
-        let held = site.server.service.get("prod/held", 0, None).await;
+        let held = site.server.service.read_key("prod/held", 0, None).await;
         assert_eq!(held.expect("answered").holders_total, 1);
         let _stream = calls::hold(&mut locks, "test/new", "a").await;
         while !is_change(kept.message().await.expect("no error").expect("not the end")) {}
@@ -163,7 +163,7 @@ async fn only_sessions_that_need_the_rule_end() {
         session.send_calls([(3, lock_call(key))]);
         session.next_grant(3).await;
     }
-    let held = site.server.service.get("prod/held", 0, None).await;
+    let held = site.server.service.read_key("prod/held", 0, None).await;
     assert_eq!(held.expect("answered").holders_total, 1);
 }
 

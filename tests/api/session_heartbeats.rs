@@ -97,7 +97,7 @@ async fn a_server_that_has_stepped_down_confirms_no_heartbeat() {
         faults.set_role(Role::Standby {
             active_address: "".into(),
         });
-        let has_stepped_down = async || server.service.get(KEY, 0, None).await.is_err();
+        let has_stepped_down = async || server.service.read_key(KEY, 0, None).await.is_err();
         wait_until_async("the server has stepped down", has_stepped_down).await;
 
         holder.expect_no_renewal(backlog).await;
@@ -137,7 +137,7 @@ async fn a_heartbeat_lists_the_locks_that_a_full_outbox_has_disconnected() {
         locks.unlock(request).await.expect("answered");
     }
     let is_disconnected = async || {
-        let view = server.service.get(KEY, 0, None).await.expect("the shard answers");
+        let view = server.service.read_key(KEY, 0, None).await.expect("the shard answers");
         view.holders.iter().all(|holder| !holder.connected)
     };
     wait_until_async("the holder is disconnected", is_disconnected).await;

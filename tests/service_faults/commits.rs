@@ -1,5 +1,7 @@
 //! Tests of commits that are delayed, fail, or have an unknown result.
 
+use ticketlock_core::types::Time;
+
 use super::*;
 
 /// An observer that records all changes of keys in their order.
@@ -7,7 +9,7 @@ use super::*;
 struct RecordingObserver(Mutex<Vec<KeyEvent>>);
 
 impl Observer for RecordingObserver {
-    fn key_changed(&self, _: u32, key_event: &KeyEvent) {
+    fn key_changed(&self, _: u32, key_event: &KeyEvent, _: Time) {
         self.0.lock().expect("nobody panicked").push(key_event.clone());
     }
 }
@@ -95,7 +97,7 @@ async fn overlapping_commits_release_only_their_own_steps() {
         server.faults.hold_commits(shard);
         let mut first = pin!(server.lock("k", "a", 1));
         let mut second = pin!(server.service.lock(request("k", "b", 2), closed_by_client()));
-        let mut read = pin!(server.service.get("k", 10, None));
+        let mut read = pin!(server.service.read_key("k", 10, None));
         assert!(poll_once(first.as_mut()).is_pending() && poll_once(second.as_mut()).is_pending());
         assert!(poll_once(read.as_mut()).is_pending());
         assert_eq!(server.faults.held_commits(), [shard, shard]);
@@ -141,7 +143,7 @@ async fn an_unknown_commit_that_was_written_still_holds() {
     let server = start_service().await;
     server.faults.fail_commits(1, Fault::UnknownApplied);
     let answer = server.service.lock(request("k", "a", 1), closed_by_client()).await;
-    assert_eq!(answer.err(), Some(ServiceError::StoreUnavailable));
+    assert_eq!(answer.err(), Some(ApiError::StoreUnavailable));
     server.until_ready().await;
     let mut rival = server.lock("k", "b", 2).await;
     assert!(matches!(next_event(&mut rival).await, Event::Queued(_)));
@@ -151,7 +153,7 @@ async fn an_unknown_commit_that_was_written_still_holds() {
     assert_eq!(view.holders.len(), 1);
     assert_eq!(
         server.unlock("k", "a", token).await,
-        Ok(UnlockReply::Released { claims: 0 })
+        Ok(UnlockReply::Released(Released::default()))
     );
     assert!(next_grant(&mut rival).await.token > token);
 }
@@ -166,7 +168,7 @@ async fn an_unknown_commit_that_was_not_written_is_gone() {
         server.unlock("k", "z", earlier_token).await.expect("held");
         server.faults.fail_commits(1, fault);
         let answer = server.service.lock(request("k", "a", 1), closed_by_client()).await;
-        assert_eq!(answer.err(), Some(ServiceError::StoreUnavailable));
+        assert_eq!(answer.err(), Some(ApiError::StoreUnavailable));
         server.until_ready().await;
         assert!(server.get("k").await.holders.is_empty());
         assert!(next_grant(&mut server.lock("k", "b", 2).await).await.token > earlier_token);
@@ -186,20 +188,17 @@ async fn open_streams_continue_after_a_recovery() {
         .faults
         .fail_acquires(3, &StoreError::Unavailable("simulated".into()));
     server.faults.fail_commits(1, Fault::UnknownNotApplied);
+    assert_eq!(server.unlock("k", "a", token).await, Err(ApiError::StoreUnavailable));
     assert_eq!(
         server.unlock("k", "a", token).await,
-        Err(ServiceError::StoreUnavailable)
-    );
-    assert_eq!(
-        server.unlock("k", "a", token).await,
-        Err(ServiceError::StoreUnavailable),
+        Err(ApiError::StoreUnavailable),
         "the shard is not available during the recovery"
     );
     assert!(server.service.ready().is_err());
     server.until_ready().await;
     assert_eq!(
         server.unlock("k", "a", token).await,
-        Ok(UnlockReply::Released { claims: 0 })
+        Ok(UnlockReply::Released(Released::default()))
     );
     loop {
         match next_event(&mut waiter).await {
@@ -218,11 +217,8 @@ async fn a_stream_without_its_ticket_ends() {
     let mut holder = server.lock("k", "a", 1).await;
     let token = next_grant(&mut holder).await.token;
     server.faults.fail_commits(1, Fault::UnknownApplied);
-    assert_eq!(
-        server.unlock("k", "a", token).await,
-        Err(ServiceError::StoreUnavailable)
-    );
-    assert_eq!(holder.next().await, Some(Err(ServiceError::StoreUnavailable)));
+    assert_eq!(server.unlock("k", "a", token).await, Err(ApiError::StoreUnavailable));
+    assert_eq!(holder.next().await, Some(Err(ApiError::StoreUnavailable)));
     assert_eq!(holder.next().await, None);
     assert!(server.get("k").await.holders.is_empty());
 }
@@ -233,7 +229,7 @@ async fn a_fenced_shard_is_acquired_again() {
     let server = start_service().await;
     server.faults.fail_commits(1, Fault::Fenced);
     let answer = server.service.try_lock(request("k", "a", 1)).await;
-    assert_eq!(answer, Err(ServiceError::StoreUnavailable));
+    assert_eq!(answer, Err(ApiError::StoreUnavailable));
     server.until_ready().await;
     assert!(matches!(
         server.service.try_lock(request("k", "a", 1)).await,
@@ -280,7 +276,7 @@ async fn a_disconnect_during_a_recovery_leaves_no_ticket() {
         "a refused try needs no commit"
     );
     let third = server.service.lock(request("k", "c", 3), closed_by_client()).await;
-    assert_eq!(third.err(), Some(ServiceError::StoreUnavailable));
+    assert_eq!(third.err(), Some(ApiError::StoreUnavailable));
     drop(waiter);
     drop(holder);
     server.until_ready().await;
@@ -292,7 +288,7 @@ async fn a_disconnect_during_a_recovery_leaves_no_ticket() {
 struct PanickingObserver;
 
 impl Observer for PanickingObserver {
-    fn key_changed(&self, _: u32, key_event: &KeyEvent) {
+    fn key_changed(&self, _: u32, key_event: &KeyEvent, _: Time) {
         assert!(&*key_event.spec.key != "bad", "a simulated panic");
     }
 }
@@ -310,12 +306,12 @@ async fn a_panic_only_affects_its_shard() {
     let token = next_grant(&mut stream).await.token;
     assert_eq!(
         server.service.try_lock(request("bad", "a", 2)).await,
-        Err(ServiceError::Bug)
+        Err(ApiError::Bug)
     );
     server.until_ready().await;
     assert_eq!(
         server.unlock(&near, "a", token).await,
-        Ok(UnlockReply::Released { claims: 0 })
+        Ok(UnlockReply::Released(Released::default()))
     );
 }
 

@@ -25,15 +25,15 @@ struct KeyObservations {
 async fn wait_for_token(stream: &mut LockStream) -> Option<Token> {
     loop {
         match stream.next().await? {
-            Ok(LockItem::Event {
+            Ok(LockUpdate::Event {
                 event: Event::Granted(granted),
                 ..
             }) => return Some(granted.token),
-            Ok(LockItem::Event {
+            Ok(LockUpdate::Event {
                 event: Event::Queued(_),
                 ..
             }) => {}
-            Err(ServiceError::StoreUnavailable) => return None,
+            Err(ApiError::StoreUnavailable) => return None,
             other => panic!("{other:?}"),
         }
     }
@@ -84,7 +84,7 @@ async fn client(server: Arc<TestService>, observations: Arc<[KeyObservations; 3]
         tokio::task::yield_now().await;
         key_observations.holders.fetch_sub(1, Ordering::SeqCst);
         if random.draw().is_multiple_of(2) {
-            while server.unlock(key, &owner, token).await == Err(ServiceError::StoreUnavailable) {
+            while server.unlock(key, &owner, token).await == Err(ApiError::StoreUnavailable) {
                 tokio::task::yield_now().await;
             }
         }
@@ -110,7 +110,7 @@ async fn one_holder_at_a_time_whatever_the_store_does() {
         with_timeout(client).await.expect("no client panicked");
     }
     for (key, key_observations) in KEYS.iter().zip(observations.iter()) {
-        let read = async || server.service.get(key, 10, None).await.ok();
+        let read = async || server.service.read_key(key, 10, None).await.ok();
         let view = wait_until_async("the shard answers", read).await;
         assert!(view.holders.is_empty() && view.waiters_total == 0, "{view:?}");
         assert!(key_observations.highest_token.load(Ordering::SeqCst) > 0);

@@ -13,18 +13,22 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{
-    CallReply, Clock, DetachProbe, IdSource, LockItem, LockStream, NoObserver, Observer, Service, ServiceError,
-    Session, SessionItem, WatchKind, WatchStream,
+    Clock, DetachProbe, IdSource, LockStream, LockUpdate, NoObserver, Observer, RenewedLease, Service, Session,
+    StreamItem, WatchKind, WatchStream,
 };
+use ticketlock::status::{ApiError, ErrorReason};
 use ticketlock::store::{MemoryStore, StoreError};
-use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock, UnlockReply};
+use ticketlock_core::command::{LockRequest, Released, Renew, TryReply, Unlock, UnlockReply};
 use ticketlock_core::output::{Event, Granted, KeyEvent, KeyEventKind, KeyView};
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Outcome, RequestId, Token};
+use ticketlock_core::types::{
+    DetachCause, EventOptions, LockSpec, OnDisconnect, Outcome, RequestId, StreamKind, Token,
+};
 
 /// A service with a [`FaultyStore`], and the control of its faults.
 struct TestService {
@@ -81,7 +85,7 @@ impl TestService {
             .expect("the request is accepted")
     }
 
-    async fn unlock(&self, key: &str, owner: &str, token: Token) -> Result<UnlockReply, ServiceError> {
+    async fn unlock(&self, key: &str, owner: &str, token: Token) -> Result<UnlockReply, ApiError> {
         let outcome = Outcome::default();
         let (key, owner) = (key.into(), owner.into());
         self.service
@@ -89,8 +93,8 @@ impl TestService {
                 key,
                 owner,
                 token: Some(token),
-                request_id: None,
                 outcome,
+                ..Unlock::default()
             })
             .await
     }
@@ -101,16 +105,17 @@ impl TestService {
             key: key.into(),
             owner: owner.into(),
             token,
-            ttl: None,
+            ..Renew::default()
         };
-        assert_eq!(
-            self.service.renew(vec![renew]).await,
-            Ok(vec![Some(Duration::from_secs(30))])
-        );
+        let lease = RenewedLease {
+            left: Duration::from_secs(30),
+            revoke: None,
+        };
+        assert_eq!(self.service.renew_leases(vec![renew]).await, Ok(vec![Some(lease)]));
     }
 
     async fn get(&self, key: &str) -> KeyView {
-        self.service.get(key, 10, None).await.expect("the shard answers")
+        self.service.read_key(key, 10, None).await.expect("the shard answers")
     }
 
     fn shard_of(&self, key: &str) -> u32 {
@@ -141,7 +146,7 @@ async fn with_timeout<F: Future>(future: F) -> F::Output {
 /// Returns the next item of a stream, which must be an event.
 async fn next_event(stream: &mut LockStream) -> Event {
     match with_timeout(stream.next()).await {
-        Some(Ok(LockItem::Event { event, .. })) => event,
+        Some(Ok(LockUpdate::Event { event, .. })) => event,
         other => panic!("an event was expected, not {other:?}"),
     }
 }

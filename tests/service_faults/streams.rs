@@ -7,7 +7,7 @@ use super::*;
 /// Returns the time until the end of the stream. The next item must announce the shutdown.
 async fn next_draining(stream: &mut LockStream) -> Duration {
     match stream.next().await {
-        Some(Ok(LockItem::Draining { left })) => left,
+        Some(Ok(LockUpdate::Draining(left))) => left,
         other => panic!("a drain was expected, not {other:?}"),
     }
 }
@@ -17,12 +17,12 @@ async fn wait_for_grant(session: &mut Session) {
     let mut is_granted = false;
     while !is_granted {
         let mut items = Vec::new();
-        let poll = poll_fn(|context| session.poll_items(context, &mut items));
+        let poll = poll_fn(|context| session.poll_unread(context, &mut items));
         with_timeout(poll).await.expect("the session has not ended");
         is_granted = items.iter().any(|(_, item)| {
             matches!(
                 item,
-                SessionItem::Lock {
+                StreamItem::Lock {
                     event: Event::Granted(_),
                     ..
                 }
@@ -48,7 +48,7 @@ async fn a_resent_grant_has_the_full_acknowledgement_timeout() {
     };
     let unreachable_client = || -> DetachProbe { Arc::new(|| DetachCause::Unreachable) };
     let mut session = server.service.session(unreachable_client());
-    session.lock(1, named("b", 2));
+    session.lock(StreamKind::Session, 1, named("b", 2));
     let mut next = server.lock("k", "c", 3).await;
     assert!(matches!(next_event(&mut next).await, Event::Queued(_)));
     server.unlock("k", "a", token).await.expect("it is held");
@@ -58,6 +58,7 @@ async fn a_resent_grant_has_the_full_acknowledgement_timeout() {
     tokio::time::advance(ack * 4 / 5).await;
     let mut again = server.service.session(unreachable_client());
     again.lock(
+        StreamKind::Session,
         1,
         LockRequest {
             attach_number: 1,
@@ -88,8 +89,8 @@ async fn one_address_has_a_limited_number_of_tickets() {
         panic!("the lock is free");
     };
     assert!(matches!(try_lock(2).await, Ok(TryReply::Granted(_))));
-    let refused = Err(ServiceError::LimitReached {
-        reason: "TOO_MANY_LOCKS",
+    let refused = Err(ApiError::LimitReached {
+        reason: ErrorReason::TooManyLocks,
         limit: 2,
     });
     assert_eq!(try_lock(3).await, refused);
@@ -102,9 +103,9 @@ async fn one_address_has_a_limited_number_of_tickets() {
 }
 
 /// Takes the items of a session that are available.
-fn available_items(session: &mut Session) -> Vec<SessionItem> {
+fn available_items(session: &mut Session) -> Vec<StreamItem> {
     let mut items = Vec::new();
-    let _ = session.poll_items(&Context::from_waker(Waker::noop()), &mut items);
+    let _ = session.poll_unread(&Context::from_waker(Waker::noop()), &mut items);
     items.into_iter().map(|(_, item)| item).collect()
 }
 
@@ -116,6 +117,7 @@ async fn heartbeats_are_processed_in_parts() {
     let mut session = server.service.session(closed_by_client());
     for call in 1..=5 {
         session.lock(
+            StreamKind::Session,
             call,
             request(&format!("k{call}"), "a", u8::try_from(call).expect("small")),
         );
@@ -131,7 +133,7 @@ async fn heartbeats_are_processed_in_parts() {
     let parts: Vec<usize> = (0..4).map(|_| session.renew_next(2)).collect();
     assert_eq!(parts, [2, 2, 1, 0]);
     let items = available_items(&mut session);
-    let [SessionItem::Reply(CallReply::Heartbeat(result))] = items.as_slice() else {
+    let [StreamItem::Heartbeat(result)] = items.as_slice() else {
         panic!("one heartbeat was expected, not {items:?}");
     };
     assert_eq!((result.as_of, result.not_renewed.len()), (2, 0));
@@ -142,7 +144,7 @@ async fn heartbeats_are_processed_in_parts() {
 async fn a_heartbeat_waits_briefly_for_a_commit() {
     let server = start_service().await;
     let mut session = server.service.session(closed_by_client());
-    session.lock(1, request("k", "a", 1));
+    session.lock(StreamKind::Session, 1, request("k", "a", 1));
     let token = server.get("k").await.holders.first().expect("it is granted").token;
     available_items(&mut session);
 
@@ -152,8 +154,9 @@ async fn a_heartbeat_waits_briefly_for_a_commit() {
         owner: "a".into(),
         token,
         ttl: Some(Duration::from_secs(90)),
+        ..Renew::default()
     };
-    let mut renewal = pin!(server.service.renew(vec![longer]));
+    let mut renewal = pin!(server.service.renew_leases(vec![longer]));
     assert!(poll_once(renewal.as_mut()).is_pending());
     session.heartbeat();
     session.renew_next(1);
@@ -163,7 +166,7 @@ async fn a_heartbeat_waits_briefly_for_a_commit() {
     server.faults.release_all_commits();
     renewal.await.expect("it is committed");
     let items = available_items(&mut session);
-    let [SessionItem::Reply(CallReply::Heartbeat(result))] = items.as_slice() else {
+    let [StreamItem::Heartbeat(result)] = items.as_slice() else {
         panic!("one heartbeat was expected, not {items:?}");
     };
     assert!(result.not_renewed.is_empty());
@@ -175,15 +178,15 @@ async fn a_session_prepares_a_limited_amount_of_replies() {
     let server = start_service().await;
     let mut session = server.service.session(closed_by_client());
     let mut reads = 0;
-    while !session.is_busy() {
+    while !session.is_full_of_reads() {
         session.get(1, "k", 0, "a");
         reads += 1;
     }
     assert_eq!(reads, 1_000);
     assert_eq!(available_items(&mut session).len(), reads);
-    assert!(!session.is_busy());
+    assert!(!session.is_full_of_reads());
     session.list(1, "".into(), None, 1, 0);
-    assert!(session.is_busy(), "a page is prepared on its own");
+    assert!(session.is_full_of_reads(), "a page is prepared on its own");
 }
 
 /// A shutdown notifies all streams. Waiting requests end at once, and holders can unlock until shortly before the end.
@@ -197,15 +200,15 @@ async fn a_shutdown_notifies_all_streams() {
     let mut shutdown = pin!(server.service.shutdown(Duration::from_secs(10)));
     assert!(poll_once(shutdown.as_mut()).is_pending());
     assert!(next_draining(&mut waiter).await <= Duration::from_secs(10));
-    assert_eq!(waiter.next().await, Some(Err(ServiceError::Draining)));
+    assert_eq!(waiter.next().await, Some(Err(ApiError::Draining)));
     assert_eq!(waiter.next().await, None);
     drop(waiter);
     next_draining(&mut holder).await;
     let refused = server.service.lock(request("new", "c", 3), closed_by_client()).await;
-    assert_eq!(refused.err(), Some(ServiceError::Draining));
+    assert_eq!(refused.err(), Some(ApiError::Draining));
     assert_eq!(
         server.service.try_lock(request("new", "c", 3)).await,
-        Err(ServiceError::Draining)
+        Err(ApiError::Draining)
     );
     assert_eq!(
         server.service.ready(),
@@ -213,7 +216,7 @@ async fn a_shutdown_notifies_all_streams() {
     );
     assert_eq!(
         server.unlock("k", "a", token).await,
-        Ok(UnlockReply::Released { claims: 0 })
+        Ok(UnlockReply::Released(Released::default()))
     );
     assert_eq!(next_event(&mut holder).await, Event::Unlocked);
     let began = tokio::time::Instant::now();
@@ -223,7 +226,7 @@ async fn a_shutdown_notifies_all_streams() {
         began.elapsed() < Duration::from_secs(1),
         "the shutdown ends after the last stream"
     );
-    assert_eq!(server.unlock("k", "a", token).await, Err(ServiceError::Draining));
+    assert_eq!(server.unlock("k", "a", token).await, Err(ApiError::Draining));
 }
 
 /// An open stream and a commit without a result do not delay the shutdown beyond its timeout.
@@ -236,18 +239,18 @@ async fn a_shutdown_ends_within_its_timeout() {
     server.faults.hold_commits(server.shard_of(&other));
     let mut stuck = pin!(server.service.try_lock(request(&other, "b", 2)));
     assert!(poll_once(stuck.as_mut()).is_pending());
-    let mut watch = server.service.watch("".into()).expect("the server runs");
+    let mut watch = server.service.open_watch("".into()).expect("the server runs");
     let began = tokio::time::Instant::now();
     server.service.shutdown(Duration::from_secs(10)).await;
     let took = began.elapsed();
     assert!(took <= Duration::from_millis(10_010), "{took:?}");
-    assert_eq!(stuck.await, Err(ServiceError::StoreUnavailable));
+    assert_eq!(stuck.await, Err(ApiError::StoreUnavailable));
     next_draining(&mut holder).await;
-    assert_eq!(holder.next().await, Some(Err(ServiceError::Draining)));
+    assert_eq!(holder.next().await, Some(Err(ApiError::Draining)));
     loop {
         match watch.next().await {
             Some(Ok(_)) => {}
-            other => break assert_eq!(other, Some(Err(ServiceError::Draining))),
+            other => break assert_eq!(other, Some(Err(ApiError::Draining))),
         }
     }
 }

@@ -27,7 +27,7 @@ async fn a_slow_watcher_is_resynced() {
     let mut config = ServerConfig::default();
     config.limits.watch_events_max = 8;
     let server = start_service_with(config, Arc::new(NoObserver)).await;
-    let mut watch = server.service.watch("".into()).expect("no error");
+    let mut watch = server.service.open_watch("".into()).expect("no error");
     read_snapshots(&mut watch, 4).await;
     for round in 0..20 {
         let token = next_grant(&mut server.lock("k", "a", 0).await).await.token;
@@ -59,7 +59,7 @@ async fn a_slow_watcher_is_resynced() {
 #[tokio::test(start_paused = true)]
 async fn a_watcher_is_resynced_after_a_recovery() {
     let server = start_service().await;
-    let mut watch = server.service.watch("".into()).expect("no error");
+    let mut watch = server.service.open_watch("".into()).expect("no error");
     read_snapshots(&mut watch, 4).await;
     server.faults.fail_commits(1, Fault::Unavailable);
     assert!(server.service.try_lock(request("k", "a", 1)).await.is_err());

@@ -13,7 +13,8 @@ use std::time::Duration;
 use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::server_info::server_info;
-use ticketlock::service::{Clock, IdSource, NoObserver, Service, ServiceError};
+use ticketlock::service::{Clock, IdSource, NoObserver, RenewedLease, Service};
+use ticketlock::status::ApiError;
 use ticketlock::store::journal::{
     DriverError, EntryHeader, EntryId, JournalDriver, JournalOptions, JournalStore, StoreIdentity, first_entry,
 };
@@ -236,10 +237,13 @@ async fn a_renewal_only_waits_for_a_shared_journal() {
             key: "held".into(),
             owner: "owner".into(),
             token: grant.token,
-            ttl: None,
+            ..Renew::default()
         };
-        let answer = timeout(moment, service.renew(vec![renew])).await.ok();
-        let renewed = Ok(vec![Some(grant.ttl)]);
+        let answer = timeout(moment, service.renew_leases(vec![renew])).await.ok();
+        let renewed = Ok(vec![Some(RenewedLease {
+            left: grant.ttl,
+            revoke: None,
+        })]);
         assert_eq!(answer, (!is_shared).then_some(renewed));
     }
 }
@@ -448,7 +452,7 @@ async fn restarts_do_not_keep_the_locks_of_dead_clients() {
             service.try_lock(request).await.expect("the lock is free");
         }
         sleep(ttl / 2).await;
-        let view = service.get("k", 1, None).await.expect("the shard responds");
+        let view = service.read_key("k", 1, None).await.expect("the shard responds");
         if view.holders.is_empty() {
             break;
         }
@@ -472,7 +476,7 @@ async fn a_slow_start_does_not_shorten_leases() {
         journal.state().read_time = read_time;
         let service = journal.start_service(seed).await;
         sleep(Duration::from_secs(1)).await;
-        let view = service.get("k", 1, None).await.expect("the shard responds");
+        let view = service.read_key("k", 1, None).await.expect("the shard responds");
         ends.extend(view.holders.iter().map(|holder| Instant::now() + holder.lease_left));
         service.store().close().await;
     }
@@ -500,7 +504,15 @@ async fn overload_only_refuses_new_locks() {
                 return service.try_lock(request(key)).await.map(drop);
             }
             let (key, owner, ttl, sent) = ("held".into(), "owner".into(), None, Instant::now());
-            let renewed = service.renew(vec![Renew { key, owner, token, ttl }]).await;
+            let renewed = service
+                .renew_leases(vec![Renew {
+                    key,
+                    owner,
+                    token,
+                    ttl,
+                    ..Renew::default()
+                }])
+                .await;
             assert!(matches!(renewed.as_deref(), Ok([Some(_)])), "{renewed:?}");
             assert!(sent.elapsed() < Duration::from_secs(3), "{:?}", sent.elapsed());
             Ok(())
@@ -510,9 +522,7 @@ async fn overload_only_refuses_new_locks() {
     for request in requests {
         match request.await.expect("the renewals succeed") {
             Ok(()) => {}
-            Err(ServiceError::LimitReached {
-                reason: "SHARD_BUSY", ..
-            }) => refused += 1,
+            Err(ApiError::StoreOverloaded) => refused += 1,
             Err(error) => panic!("{error}"),
         }
     }

@@ -11,10 +11,8 @@ use crate::types::{LockSpec, Token};
 
 /// Why a request was rejected, when there is more detail than its [`RefusedReason`](crate::types::RefusedReason).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cause {
-    /// A run with the same `once` ID has already succeeded (R2). The released `RefusedReason` has no variant for this
-    /// case and reports it as `Replaced`.
+    /// A run with the same `once` ID has already succeeded (R2). The reason is `Replaced`, as the journal stores it.
     Done(Winner),
     /// A request with a higher `sequence` is waiting, is running or has succeeded (R3), or a more recent `newest`
     /// request is waiting (Q6).
@@ -42,7 +40,6 @@ impl Cause {
 
 /// How a job ended that neither ran nor was skipped (R6).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Miss {
     pub reason: EndReason,
     /// The freeze, grant pause or operator action that caused the miss, if any.
@@ -65,7 +62,6 @@ impl Miss {
 
 /// The request or run that caused a job to be skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Winner {
     pub key: Arc<str>,
     pub owner: Arc<str>,
@@ -79,7 +75,6 @@ pub struct Winner {
 
 /// The state of a [`Winner`] at the time the other request was skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WinnerState {
     #[default]
     Waiting,

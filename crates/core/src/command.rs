@@ -1,14 +1,15 @@
 //! The commands that a shard accepts, and its replies.
 
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::output::{Granted, Obstacle};
+use crate::control::Notice;
+use crate::deadlock::DeadlockStep;
+use crate::options::LockOptions;
+use crate::output::{Granted, Refused};
 use crate::types::{
-    DetachCause, EventOptions, LockSpec, LostReason, Outcome, RefusedReason, RequestId, Stream, StreamId, TicketId,
-    Token,
+    DetachCause, EventOptions, LockSpec, LostReason, Outcome, RequestId, Stream, StreamId, TicketId, Token,
 };
 
 /// A request to a shard. The caller has already validated the lengths, ranges and encodings of all fields.
@@ -16,10 +17,10 @@ use crate::types::{
 pub enum Command {
     /// Creates a ticket, or re-attaches to an existing one (C1). Answered by [`Reply::Lock`]; everything else is sent
     /// to the stream as events.
-    Lock(Box<LockRequest>),
+    Lock(LockRequest),
     /// Grants the lock immediately or rejects the request (Q5). The request's `stream` is `None`. Answered by
     /// [`Reply::TryLock`].
-    TryLock(Box<LockRequest>),
+    TryLock(LockRequest),
     /// Ends a hold, or cancels a waiting request. Answered by [`Reply::Unlock`].
     Unlock(Unlock),
     /// Extends a lease. A renewal carries the fencing token, so it also acknowledges the grant (G3). Answered by
@@ -54,15 +55,24 @@ pub enum Command {
         /// enforce that deadline, the caller sends the command again with zero.
         within: Duration,
     },
-    /// Removes a waiting ticket from the queue, on behalf of an operator or because of a deadlock (C3). Answered by
-    /// [`Reply::CancelTicket`].
+    /// Removes a waiting ticket from the queue. Answered by [`Reply::CancelTicket`].
     CancelTicket {
         key: Arc<str>,
         ticket: TicketId,
-        reason: RefusedReason,
-        /// Who or what removed the ticket. This is sent to the waiter.
-        by: Obstacle,
+        by: Removal,
     },
+    /// Only fires the timers that are due and makes pending grants, which every other command does first. A step's size
+    /// is limited, so repeat this until [`Shard::next_deadline`](crate::Shard::next_deadline) is in the future. Answered
+    /// by [`Reply::Done`].
+    FireTimers,
+}
+
+/// Who or what removes a ticket from its queue. This is sent to the waiter.
+#[derive(Clone, Debug)]
+pub enum Removal {
+    Operator(Notice),
+    /// The cycle of owners that would wait for each other (C3).
+    Deadlock(Arc<[DeadlockStep]>),
 }
 
 /// The fields of [`Command::Reattach`].
@@ -74,6 +84,7 @@ pub struct Reattach {
     pub stream: Stream,
     /// The optional events that the client has requested for this stream.
     pub events: EventOptions,
+    pub options: LockOptions,
 }
 
 /// The fields of [`Command::Lock`] and [`Command::TryLock`].
@@ -94,6 +105,7 @@ pub struct LockRequest {
     /// The length of the lease.
     pub ttl: Duration,
     pub events: EventOptions,
+    pub options: LockOptions,
 }
 
 impl LockRequest {
@@ -109,25 +121,40 @@ impl LockRequest {
             stream: None,
             ttl,
             events: EventOptions::default(),
+            options: LockOptions::default(),
         }
     }
 }
 
 /// The fields of [`Command::Unlock`]. At least one of `token` and `request_id` is set.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Unlock {
     pub key: Arc<str>,
     /// If non-empty, must match the hold's owner. If empty, the token alone is sufficient.
     pub owner: Arc<str>,
     pub token: Option<Token>,
     pub request_id: Option<RequestId>,
-    /// The holder's result, which is passed to the next holder (G5). In an unlock without options, the `Lost` status
-    /// means [`is_abandoned`](crate::options::RequestOptions::is_abandoned).
+    /// For an unlock without a request ID: the ID that identifies retries of this unlock (C4).
+    pub unlock_id: Option<RequestId>,
+    /// The holder's result, which is passed to the next holder (G5).
     pub outcome: Outcome,
+    /// The outcome is replaced with a failure if the holder is still at work (G7).
+    pub outcome_if_detached: bool,
+    /// The application chose no outcome, so a job with conditions is recorded as a failure (G7).
+    pub is_outcome_default: bool,
+    /// The client stopped because it reached `max_hold`. The lock counts as lost, but gets no lock delay (G4).
+    pub is_max_hold_reached: bool,
+    /// The client died or lost the lock, so the request ends as if it had disconnected (T7).
+    pub is_abandoned: bool,
+    /// The job was stopped deliberately. Unless it has conditions, its run is neither a success nor a failure (R1).
+    pub is_stopped: bool,
+    /// Whether the job stopped because an operator asked it to release the lock (T9). `None` if the client does not
+    /// say.
+    pub is_stopped_by_revoke: Option<bool>,
 }
 
 /// The fields of [`Command::Renew`], and of each item of [`Command::Heartbeat`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Renew {
     pub key: Arc<str>,
     /// If non-empty, must match the hold's owner. If empty, the token alone is sufficient.
@@ -135,6 +162,8 @@ pub struct Renew {
     pub token: Token,
     /// The new length of the lease. `None` keeps the current length.
     pub ttl: Option<Duration>,
+    /// The holder detaches the lock, leaving it to whoever has the token (G7). Ignored in a heartbeat.
+    pub detaches: bool,
 }
 
 /// The reply to a command. It may only be sent after the changes of the same step are committed (G1).
@@ -163,34 +192,54 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TryReply {
     Granted(Granted),
-    /// The lock was not granted, and no lock has changed.
-    Refused {
-        /// `WouldWait`, `NotHeld` if the request has already ended, or `Replaced` if its job was skipped (R2, R3).
-        reason: RefusedReason,
-        /// Why the request would have to wait. Only set for `WouldWait`.
-        obstacle: Option<Obstacle>,
-    },
+    /// The lock was not granted, and no lock has changed. The reason is `WouldWait`, `NotHeld` if the request has
+    /// already ended, or `Replaced` if its job was skipped (R2, R3).
+    Refused(Refused),
 }
 
 /// The result of [`Command::Unlock`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnlockReply {
     /// The unlock removed a claim from the hold. If no claims remain, the lock was released.
-    Released {
-        /// The number of remaining claims. Nonzero only after a re-entry (C2).
-        claims: u32,
-    },
+    Released(Released),
     /// The request was still waiting and was removed from the queue.
     Cancelled,
     /// The token's hold has already ended.
     AlreadyReleased {
         /// Why the lock was lost, if the hold ended without an unlock and the shard still remembers the reason.
         ended_by: Option<LostReason>,
+        /// Whether someone else is known to have released the lock (C4). Only set if `ended_by` is not, and the unlock
+        /// has a request ID or an `unlock_id`.
+        is_released_by_other: Option<bool>,
     },
     /// The token was never issued, or the request is unknown.
     NotFound,
     /// The token is valid, but another owner holds the lock.
     LockByOther,
+}
+
+impl UnlockReply {
+    /// Returns the reply for a hold that has ended, if nothing is known about an earlier unlock.
+    #[must_use]
+    pub const fn already_released(ended_by: Option<LostReason>) -> Self {
+        Self::AlreadyReleased {
+            ended_by,
+            is_released_by_other: None,
+        }
+    }
+}
+
+/// The result of an unlock that removed a claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Released {
+    /// The number of remaining claims. Nonzero only after a re-entry (C2).
+    pub claims: u32,
+    /// The outcome was recorded as a failure because the holder was still at work (G7).
+    pub was_at_work: bool,
+    /// The outcome was recorded as a failure because the job needed one that the application had chosen (G7).
+    pub was_outcome_required: bool,
+    /// The unlock is a retry. An earlier attempt released the lock, and this is the reply that it got (C4).
+    pub is_repetition: bool,
 }
 
 /// The result of [`Command::ForceUnlock`].

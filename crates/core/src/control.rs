@@ -16,7 +16,6 @@ pub const POOL_TEXT_BYTES_MAX: usize = 512 * 1024;
 
 /// Who performed an action, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Notice {
     pub by: Arc<str>,
     pub reason: Arc<str>,
@@ -34,7 +33,6 @@ impl Notice {
 
 /// A key prefix or a single key. A scope sorts before every other scope that it contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Scope {
     pub prefix: Arc<str>,
     pub is_exact: bool,
@@ -62,7 +60,6 @@ impl Scope {
 
 /// The record of a freeze (F1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Freeze {
     pub scope: Scope,
     pub notice: Notice,
@@ -86,7 +83,6 @@ impl Freeze {
 
 /// A freeze, with its expiry on this server's monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ActiveFreeze {
     pub freeze: Arc<Freeze>,
     pub end: Time,
@@ -105,7 +101,6 @@ impl ActiveFreeze {
 
 /// The record of a pool (M1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pool {
     pub key: Arc<str>,
     /// True if the pool was defined by a capacity instead of a list of names. Each member's name is then its slot
@@ -142,7 +137,6 @@ impl Pool {
 
 /// A named or numbered permit in a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Member {
     pub name: Arc<str>,
     /// The `permit_slot` that the member's holder gets (G6). It changes only while the member is free, when a request
@@ -165,7 +159,6 @@ impl Member {
 /// The record of the members that a holder of several permits has besides the one in its `permit_slot` (M1). It is
 /// deleted once the hold and its lock delay have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FurtherMembers {
     pub key: Arc<str>,
     pub token: Token,
@@ -174,7 +167,6 @@ pub struct FurtherMembers {
 
 /// A change to a pool.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum PoolChange {
     /// Creates the pool or replaces its members. The names must be unique. Members that remain keep their state.
     Members(Vec<Arc<str>>, Notice),
@@ -201,7 +193,6 @@ impl PoolChange {
 
 /// Why a pool change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PoolRefusal {
     NoPool,
     NoMember,
@@ -214,7 +205,6 @@ pub enum PoolRefusal {
 
 /// The record of a member's most recent release, used to find the member that has been free the longest (M3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberRelease {
     pub key: Arc<str>,
     pub slot: u32,
@@ -222,7 +212,6 @@ pub struct MemberRelease {
 
 /// An operator's promotion of a ticket to the front of its queue (Q7).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Promotion {
     /// Greater than every earlier promotion number and ticket number in the shard.
     pub number: u64,

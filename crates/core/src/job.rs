@@ -12,7 +12,6 @@ use crate::types::{LockSpec, OutcomeStatus, TicketId, Token};
 /// The options of a job. `once` and `sequence` are its *conditions*, which the caller allows only on exclusive,
 /// non-reentrant requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Job {
     /// Skips the job if a run with the same key and this ID has succeeded (R2).
     pub once: Option<Arc<str>>,
@@ -30,7 +29,6 @@ impl Job {
 
 /// The record of a job's finished hold (R1).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Run {
     /// Identifies this record within the shard. Later records have higher numbers.
     pub number: u64,
@@ -179,7 +177,6 @@ pub(crate) struct Interruption {
 
 /// A correction that an operator wants applied to a key's successful runs (R5).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Forget {
     /// Clears this `once` ID, so that a job with the ID can run again.
     Once(Arc<str>),
@@ -189,7 +186,6 @@ pub enum Forget {
 
 /// An operator's change to the conditions of a run (R5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Correction {
     /// The request's original conditions.
     pub requested: Arc<Job>,
@@ -200,7 +196,6 @@ pub struct Correction {
 
 /// The record of a job that did not run: it was either skipped in favor of another request (R4) or missed (R6).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Skip {
     /// Identifies this record within the shard. Later records have higher numbers.
     pub number: u64,
@@ -241,7 +236,6 @@ impl Skip {
 
 /// A summary of a key's job history, as returned by reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JobRecord {
     pub latest_success: Option<Arc<Run>>,
     /// The successful run with the highest `sequence` (R3).
@@ -251,11 +245,24 @@ pub struct JobRecord {
     pub latest_skip: Option<Arc<Skip>>,
     /// The number of retained skips.
     pub skips: usize,
+    /// Set if the job must succeed regularly. The shard cannot know this, so only the caller sets it.
+    pub monitoring: Option<Arc<MonitoredJob>>,
+}
+
+/// The state of a job that becomes overdue unless it succeeds regularly. All timestamps are Unix times in seconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MonitoredJob {
+    pub key: Arc<str>,
+    pub success_within: Duration,
+    pub last_success: Option<u64>,
+    pub last_failure: Option<u64>,
+    /// The deadline for the job's next success.
+    pub due: u64,
+    pub is_overdue: bool,
 }
 
 /// Limits on the run history that is retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RunLimits {
     /// Bound: keys with a [binding](Run::is_binding) run but no protected ID. Keys without a binding run have a
     /// separate budget of the same size, so they cannot evict these.

@@ -1,28 +1,25 @@
 //! The output of a shard: steps with changes to persist and events to send, and the views that reads return.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::{Drain, Vec};
 use core::time::Duration;
 
 use crate::cause::Cause;
-use crate::command::Reply;
-use crate::control::{ActiveFreeze, Member, Notice, Pool, Promotion};
+use crate::control::{ActiveFreeze, Member, Pool, Promotion};
 use crate::deadlock::DeadlockStep;
 use crate::job::{Job, JobRecord, Run};
 use crate::record::{Change, Extra, Revoke, TicketExtras};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
-/// The result of a command or of expired timers.
+/// The output of the commands that have not been released yet. Each command appends one step, and the buffers are
+/// reused.
 ///
 /// First commit everything that [`take_changes`](Self::take_changes) returns, atomically. Then release the step, and
-/// then send the reply. The [crate documentation](crate) has an example.
-///
-/// With [`Shard::apply_into`](crate::Shard::apply_into), one `Step` value accumulates many steps and reuses its
-/// buffers.
+/// then send the command's reply.
 #[derive(Debug, Default)]
 pub struct Step {
-    pub reply: Reply,
     /// The changes to persist before anything else of this step becomes visible (G1). They are incomplete without their
     /// [`extras`](Self::extras), so use [`take_changes`](Self::take_changes) for a commit.
     pub changes: Vec<Change>,
@@ -32,10 +29,6 @@ pub struct Step {
     pub(crate) now: Time,
     /// The events to send, in this order.
     pub(crate) effects: VecDeque<Effect>,
-    /// The details of the effects that have any, in the same order as `effects`.
-    pub(crate) details: VecDeque<NumberedDetails>,
-    /// The sequence number of the first item in `effects`. `details` refers to effects by these numbers.
-    pub(crate) first_effect: usize,
     /// The leases that start when the step is released, one for each grant that it reports.
     pub(crate) lease_starts: VecDeque<LeaseStart>,
     /// The streams that get a turn notice when the step is released (G9).
@@ -46,30 +39,6 @@ pub struct Step {
     pub(crate) grant_count: usize,
     /// With background fsync: true if the latest step must wait for its fsync before it is released (S1).
     pub(crate) needs_sync: bool,
-    /// Only set if the latest step is an unlock.
-    pub(crate) unlock: UnlockDetails,
-}
-
-/// Details of an [`UnlockReply`](crate::command::UnlockReply) that this released type has no field for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct UnlockDetails {
-    /// The outcome was recorded as a failure because the holder was still at work (G7).
-    pub was_at_work: bool,
-    /// The outcome was recorded as a failure because the job needed one that the application had chosen (G7).
-    pub was_outcome_required: bool,
-    /// The unlock is a retry. An earlier attempt released the lock, and the reply is the one that attempt got (C4).
-    pub is_repetition: bool,
-    /// Whether someone else is known to have released the lock already (C4). Only set for an `AlreadyReleased` reply
-    /// that reports no loss, and only if the unlock has a request ID or an `unlock_id`.
-    pub is_released_by_other: Option<bool>,
-}
-
-/// The details of an effect, with that effect's sequence number.
-#[derive(Debug)]
-pub(crate) struct NumberedDetails {
-    pub effect_number: usize,
-    pub details: EffectDetails,
 }
 
 /// A lease that starts when its grant is sent.
@@ -104,13 +73,6 @@ impl Step {
         self.needs_sync
     }
 
-    /// Returns the details of the reply if the latest step is an unlock.
-    #[must_use]
-    #[inline]
-    pub fn unlock_details(&self) -> UnlockDetails {
-        self.unlock
-    }
-
     /// Like [`take_changes`](Self::take_changes), but takes all changes and does not allocate.
     #[inline]
     pub fn drain_changes(&mut self) -> (Drain<'_, Change>, Drain<'_, (usize, Extra)>) {
@@ -128,12 +90,6 @@ impl Step {
         (changes, extras)
     }
 
-    /// Adds details to the latest effect.
-    pub(crate) fn add_details(&mut self, details: EffectDetails) {
-        let effect_number = self.first_effect + self.effects.len() - 1;
-        self.details.push_back(NumberedDetails { effect_number, details });
-    }
-
     /// Adds a change that records the end of a request. The `cause`, if any, is attached to it as an extra.
     #[inline]
     pub(crate) fn push_end(&mut self, change: Change, cause: Option<&Arc<Cause>>) {
@@ -149,7 +105,6 @@ impl Step {
 
     /// Returns the streams that get a turn notice from the next step to be released (G9). Send the notices just before
     /// releasing that step, because releasing it discards them.
-    #[doc(hidden)]
     #[inline]
     pub fn next_turn_notices(&self) -> impl Iterator<Item = StreamId> {
         let count = self.lengths.front().map_or(0, |length| length.turn_notices);
@@ -193,40 +148,8 @@ pub enum Effect {
     Publish(KeyEvent),
 }
 
-/// Details of an [`Effect`] that the released event types have no field for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EffectDetails {
-    /// For a `Refused` or `Left` event: why the request ended.
-    pub cause: Option<Arc<Cause>>,
-    /// True if the `cause` is [`Cause::Done`].
-    pub is_done: bool,
-    /// For the published end of a job's hold: the recorded run (R1).
-    pub run: Option<Arc<Run>>,
-    /// The keys with a binding run that were evicted to make room for `run`.
-    pub forgotten_keys: Vec<Arc<str>>,
-    /// The individual successful runs with a `once` ID that were evicted to make room for `run`.
-    pub forgotten_ids: Vec<Arc<Run>>,
-    /// For a grant after a wait: true if the grant is final, so it needs no ack (G9).
-    pub is_final_grant: bool,
-    /// For a grant: true if the key has a pool.
-    pub has_pool: bool,
-    /// The first of `members`.
-    pub member: Option<Arc<str>>,
-    /// For a grant on a key with a pool: the names of the assigned members (M1).
-    pub members: Vec<Arc<str>>,
-    /// The key's freeze (F1). Set for a waiter, for a request that was not allowed to wait or timed out, and for a
-    /// `Left` event.
-    pub freeze: Option<ActiveFreeze>,
-    /// For a waiter: the key's latest promotion since the waiter joined the queue, which may be its own (Q7).
-    pub promotion: Option<Arc<Promotion>>,
-    /// For a waiter: the time left in the grant pause (S2).
-    pub paused_for: Option<Duration>,
-}
-
 /// The state of a pool, as returned by reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolView {
     pub pool: Arc<Pool>,
     /// The number of members that are neither in use nor out of service.
@@ -237,8 +160,6 @@ pub struct PoolView {
     pub members: Vec<MemberView>,
     /// The key's state, with its first waiters but without its holders.
     pub key: KeyView,
-    pub freeze: Option<ActiveFreeze>,
-    pub availability: Availability,
     /// How many members a request could be granted now.
     pub available: usize,
     /// The first holder of an exclusive or shared lock on the key. Such a lock blocks all members.
@@ -248,7 +169,6 @@ pub struct PoolView {
 /// Whether a request would be granted now, and if not, why. Assumes a request for one permit if the key has a pool, and
 /// an exclusive request otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Availability {
     #[default]
     Free,
@@ -265,9 +185,8 @@ pub enum Availability {
     Paused,
 }
 
-/// The result of [`Shard::promote_and_report`](crate::Shard::promote_and_report).
+/// The result of [`Shard::promote`](crate::Shard::promote).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Promoted {
     pub promotion: Arc<Promotion>,
     /// True if the ticket holds the lock now.
@@ -281,40 +200,11 @@ pub struct Promoted {
 
 /// The state of a pool member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberView {
     pub member: Member,
     pub holder: Option<HolderView>,
     /// True if the member has a holder or a lock delay.
     pub is_taken: bool,
-}
-
-/// Details of a key that the released [`KeyView`] has no field for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct KeyDetails {
-    pub freeze: Option<ActiveFreeze>,
-    pub pool: Option<Arc<Pool>>,
-    /// The promotions of the holders and waiters in the view.
-    pub promotions: Vec<Arc<Promotion>>,
-    /// The names of the pool members assigned to each holder in the view, sorted by token.
-    pub members: Vec<(Token, Vec<Arc<str>>)>,
-    pub availability: Availability,
-    pub jobs: JobRecord,
-    /// The jobs among the holders and waiters in the view.
-    pub ticket_jobs: BTreeMap<TicketId, Arc<Job>>,
-    /// The holders in the view that have not acknowledged their grant, with the time left until it is withdrawn (G3).
-    pub unacknowledged_grants: BTreeMap<TicketId, Duration>,
-}
-
-impl EffectDetails {
-    pub(crate) fn of_cause(cause: &Arc<Cause>) -> Self {
-        Self {
-            cause: Some(Arc::clone(cause)),
-            is_done: matches!(**cause, Cause::Done(_)),
-            ..Self::default()
-        }
-    }
 }
 
 /// An event for a stream that is attached to a ticket.
@@ -346,11 +236,7 @@ pub enum Event {
         reason: LostReason,
     },
     /// The request has ended without a grant. This is the last event of the stream.
-    Refused {
-        reason: RefusedReason,
-        /// For `WouldWait`, why the request would have to wait. For `Revoked` and `Replaced`, who removed the ticket.
-        obstacle: Option<Obstacle>,
-    },
+    Refused(Refused),
     /// The hold was unlocked. This is the last event of the stream.
     Unlocked,
     /// A newer stream has attached to the same request (C1). This is the last event of the stream.
@@ -360,17 +246,20 @@ pub enum Event {
 /// The state of a waiting ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queued {
+    pub ticket: TicketId,
     /// The number of tickets ahead in the queue.
     pub position: u64,
     /// The number of current holders.
     pub holders: u64,
-    /// The estimated remaining wait, based on recent holds of the key.
+    /// The estimated remaining wait, based on recent holds of the key or on the end of a grant pause.
     pub eta: Option<Duration>,
     pub reason: WaitReason,
+    /// The key's latest promotion since the ticket joined the queue, which may be its own (Q7).
+    pub promotion: Option<Arc<Promotion>>,
 }
 
 /// The reason why a ticket is waiting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitReason {
     /// The ticket is at the head of the queue, and the lock is held in an incompatible mode.
     Held,
@@ -378,6 +267,10 @@ pub enum WaitReason {
     Queue,
     /// The ticket is at the head of the queue, and a previous holder's lock delay has not expired yet (T5).
     LockDelay,
+    /// The key is frozen, and the ticket is not promoted (F1). This takes precedence over all other reasons.
+    Frozen(ActiveFreeze),
+    /// Grants are paused because the server may have lost locks (S2).
+    Paused,
 }
 
 /// The state of a granted ticket.
@@ -400,57 +293,57 @@ pub struct Granted {
     pub max_hold_left: Option<Duration>,
     /// For a semaphore: a number below the capacity that is unique among the key's holders (G6).
     pub permit_slot: Option<u32>,
+    /// The names of the assigned members (M1), or `None` if the key has no pool.
+    pub members: Option<Box<[Arc<str>]>>,
+    /// True for a grant after a wait that needs no ack (G9).
+    pub is_final: bool,
 }
 
-/// Why a request would have to wait, or who or what removed a ticket from the queue.
+/// Why a request ended without a grant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refused {
+    pub reason: RefusedReason,
+    /// Set for `WouldWait` and `Deadlock`. It is not persisted, so a retry may not get it.
+    pub obstacle: Option<Obstacle>,
+    pub cause: Option<Arc<Cause>>,
+}
+
+impl Refused {
+    #[must_use]
+    pub const fn new(reason: RefusedReason) -> Self {
+        Self::because(reason, None)
+    }
+
+    #[must_use]
+    pub const fn because(reason: RefusedReason, cause: Option<Arc<Cause>>) -> Self {
+        Self {
+            reason,
+            obstacle: None,
+            cause,
+        }
+    }
+}
+
+/// Why a request would have to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// A holder with an incompatible mode.
-    Holder(HolderView),
+    Holder(Box<HolderView>),
     /// A ticket that is ahead in the queue.
-    Waiter(WaiterView),
+    Waiter(Box<WaiterView>),
     /// The lock delay of an ended hold (T5).
     LockDelay {
         /// The time until the lock delay expires.
         left: Duration,
     },
-    /// The operator who removed the ticket, froze the key or defined its pool, or the owner of the newer request that
-    /// replaced the ticket (Q6).
+    /// A freeze, a grant pause, or pool members that are out of service.
     Operator {
-        /// The name of the operator or owner.
+        /// The operator who froze the key or defined its pool, or `server` for a grant pause.
         by: Arc<str>,
-        /// The reason for the removal.
         message: Arc<str>,
     },
     /// The cycle of owners that would wait for each other, starting with the rejected request's owner (C3).
     Deadlock(Arc<[DeadlockStep]>),
-}
-
-impl Obstacle {
-    /// Converts a cause to the party that removed the request, which is all that the released events can carry.
-    pub(crate) fn of_cause(cause: &Cause) -> Option<Self> {
-        match cause {
-            Cause::Replaced(winner) => Some(Self::Operator {
-                by: Arc::clone(&winner.owner),
-                message: winner.describe(),
-            }),
-            Cause::Cancelled(notice) => Some(Self::Operator {
-                by: Arc::clone(&notice.by),
-                message: Arc::clone(&notice.reason),
-            }),
-            Cause::Done(_) | Cause::Frozen(_) | Cause::Missed(_) | Cause::Paused => None,
-        }
-    }
-
-    /// Converts this obstacle to `Cause::Cancelled` if it is an operator who removed the ticket.
-    pub(crate) fn to_cause(&self, reason: RefusedReason) -> Option<Cause> {
-        match self {
-            Self::Operator { by, message } if reason == RefusedReason::Revoked => {
-                Some(Cause::Cancelled(Notice::new(Arc::clone(by), Arc::clone(message))))
-            }
-            _ => None,
-        }
-    }
 }
 
 /// The state of a holder, as returned by reads.
@@ -473,6 +366,12 @@ pub struct HolderView {
     pub connected: bool,
     /// The time since the client's last sign of life. `None` if `connected` or `recovered` is true.
     pub last_heard: Option<Duration>,
+    /// If the grant has not been acknowledged, the time until it is withdrawn (G3).
+    pub withdrawn_in: Option<Duration>,
+    /// The names of the assigned pool members (M1).
+    pub members: Vec<Arc<str>>,
+    pub job: Option<Arc<Job>>,
+    pub promotion: Option<Arc<Promotion>>,
 }
 
 /// The state of a waiter, as returned by reads.
@@ -486,6 +385,8 @@ pub struct WaiterView {
     pub waited: Duration,
     /// True if a stream is attached to the ticket.
     pub connected: bool,
+    pub job: Option<Arc<Job>>,
+    pub promotion: Option<Arc<Promotion>>,
 }
 
 /// The state of a key, as returned by reads.
@@ -510,11 +411,14 @@ pub struct KeyView {
     pub lock_delay_token: Option<Token>,
     /// The outcome for the next holder (G5).
     pub pending_outcome: Option<Outcome>,
+    pub availability: Availability,
+    pub freeze: Option<ActiveFreeze>,
+    pub has_pool: bool,
+    pub jobs: JobRecord,
 }
 
 /// A hold whose client an operator has asked to release the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PendingRevoke {
     pub key: Arc<str>,
     pub ticket: TicketId,
@@ -542,6 +446,18 @@ pub struct KeyEvent {
     pub token: Option<Token>,
     /// The length of the queue after this event.
     pub waiters: u64,
+    /// Set if the event ends the hold of a job (R1).
+    pub finished: Option<Arc<FinishedRun>>,
+}
+
+/// A run that was just recorded, and the records that were evicted to make room for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FinishedRun {
+    pub run: Arc<Run>,
+    /// The evicted keys that had a binding run.
+    pub forgotten_keys: Vec<Arc<str>>,
+    /// The individually evicted successful runs with a `once` ID.
+    pub forgotten_ids: Vec<Arc<Run>>,
 }
 
 /// The kinds of [`KeyEvent`].
@@ -571,9 +487,9 @@ pub enum KeyEventKind {
     },
     /// A ticket has left the queue without a grant.
     Left {
-        reason: RefusedReason,
-        /// The operator or the newer request that removed the ticket, if any.
-        by: Option<Obstacle>,
+        refused: Refused,
+        /// True if a freeze blocked the ticket at that time (F1).
+        was_frozen: bool,
     },
     /// A grant was withdrawn because it was not acknowledged (G3), and its ticket is waiting again.
     Withdrawn,

@@ -31,7 +31,6 @@ const ADDRESSES_MAX: usize = 5;
 
 /// Maps every key to the partition that owns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Assignment {
     /// The owner of each prefix. Includes the empty prefix, unless the assignment has not been loaded yet.
     pub prefixes: BTreeMap<String, PrefixOwner>,
@@ -48,7 +47,6 @@ pub struct Assignment {
 
 /// A pending copy of the runs under a prefix from one partition to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct RunTransfer {
     pub to: String,
     pub from: String,
@@ -57,7 +55,6 @@ pub struct RunTransfer {
 
 /// The partition that owns the keys of a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PrefixOwner {
     pub partition: String,
     /// The target partition while the prefix is being moved. During a move, its keys get no new tickets.
@@ -85,7 +82,6 @@ impl PrefixOwner {
 
 /// Why a move cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MoveRefusal {
     /// No server has ever been started for the target partition.
     UnknownTarget,

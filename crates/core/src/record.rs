@@ -63,7 +63,7 @@ impl TicketRecord {
     #[inline]
     pub fn has_running_time(&self) -> bool {
         match self.hold {
-            Some(_) => self.spec.max_hold.is_some() || !self.spec.min_hold.is_zero() || self.spec.is_manual(),
+            Some(_) => self.spec.max_hold.is_some() || !self.spec.min_hold.is_zero() || self.spec.is_manual,
             None => self.spec.wait_timeout.is_some(),
         }
     }
@@ -73,7 +73,7 @@ impl TicketRecord {
     #[must_use]
     pub fn continues_times_of(&self, earlier: &Self) -> bool {
         let token = |record: &Self| record.hold.as_ref().map(|hold| hold.token);
-        if self.spec.is_manual() {
+        if self.spec.is_manual {
             self.spec == earlier.spec
         } else {
             token(self) == token(earlier)
@@ -83,7 +83,6 @@ impl TicketRecord {
 
 /// A change that the released [`Change`] type has no variant for. It is committed together with a `Change`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Extra {
     /// Accompanies a [`Change::PutTicket`]. With only `cause` set, it can also accompany a [`Change::DeleteTicket`] or
     /// a [`Change::PutEnd`].
@@ -126,7 +125,6 @@ impl Extra {
 
 /// The data that a store persists for a shard in addition to its [`Records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShardExtras {
     pub tickets: Vec<(TicketId, TicketExtras)>,
     /// The extras that inserted a record which has not been deleted since, in any order.
@@ -143,7 +141,6 @@ pub struct ShardExtras {
 /// Ticket data that the released [`TicketRecord`] has no field for. It is written, replaced and deleted together with
 /// that record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TicketExtras {
     pub revoke: Option<Revoke>,
     pub job: Option<Arc<Job>>,
@@ -161,7 +158,6 @@ pub struct TicketExtras {
 
 /// Whether a claim's client has declared itself at work, that is, inside its critical section (G7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HolderState {
     /// The client does not report when it detaches a lock.
     #[default]
@@ -174,7 +170,6 @@ pub enum HolderState {
 
 /// The record of an unlock that identified the hold by its token alone, without the request ID (C4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TokenUnlock {
     pub key: Arc<str>,
     /// The owner of the hold.
@@ -194,7 +189,6 @@ pub struct TokenUnlock {
 
 /// An operator's request that a holder release its lock within a given time (T9).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Revoke {
     pub token: Token,
     /// The name of the operator.

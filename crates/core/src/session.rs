@@ -31,7 +31,6 @@ impl ClientSession {
     }
 
     /// Sets whether the client answers turn notices (G9).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_turn_notices(mut self, accepts_turn_notices: bool) -> Self {
         self.accepts_turn_notices = accepts_turn_notices;

@@ -91,7 +91,6 @@ pub enum StreamKind {
 
 /// Determines what keeps a hold alive, other than its client's renewals (T6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeptBy {
     /// An open plain stream keeps the hold alive, and so does the grace period after a disconnect.
     #[default]
@@ -132,7 +131,7 @@ pub enum OnDisconnect {
     /// The request ends when the client closes the stream. If the client becomes unreachable instead, a hold lasts
     /// until the end of the lease that the client may rely on.
     ///
-    /// With [`outlives_stream`](crate::options::RequestOptions::outlives_stream), this is the default policy (T11).
+    /// With [`outlives_stream`](crate::options::LockOptions::outlives_stream), this is the default policy (T11).
     Release,
     /// The request is kept for this duration, so that the client can resume it.
     Grace(Duration),
@@ -207,6 +206,8 @@ pub struct LockSpec {
     pub metadata: Box<[(String, String)]>,
     /// The network address of the client that first sent the request.
     pub client: Option<Arc<str>>,
+    /// True for a manual hold, which an operator takes without a client (T8).
+    pub is_manual: bool,
 }
 
 impl LockSpec {
@@ -227,6 +228,7 @@ impl LockSpec {
             newest: false,
             metadata: Box::default(),
             client: None,
+            is_manual: false,
         }
     }
 }

@@ -14,7 +14,7 @@ use socket2::{Domain, Socket, Type};
 use ticketlock::ServerConfig;
 use ticketlock::access::Access;
 use ticketlock::config::values::StoreUrl;
-use ticketlock::config::{AdminAccess, ServerOptions, TlsFiles};
+use ticketlock::config::{AdminAccess, TlsFiles};
 use ticketlock::grpc::audit::AuditLog;
 use ticketlock::grpc::tls::Tls;
 use ticketlock::grpc::{Reloader, Server};
@@ -23,6 +23,7 @@ use ticketlock::service::{Clock, IdSource, unix_seconds};
 use ticketlock::store::journal::DriverError;
 use ticketlock::store::{BoxFuture, MemoryStore, SharedCredentials, Store, etcd, file, postgres};
 use ticketlock::telemetry::logging::{self, FilterHandle, LogFormat};
+use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::without_secrets;
 use tokio::net::TcpListener;
@@ -124,9 +125,11 @@ async fn serve(
 
     let addresses = ready_line(&grpc, http.last())?;
     let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
-    let mut options = options(args);
-    options.page_url = Some(page.clone());
-    let server = Server::start_with(store, config, options, ids).await?;
+    let config = ServerConfig {
+        page_url: Some(page.clone()),
+        ..config
+    };
+    let server = Server::start(store, config, ids).await?;
     log_store(&args.store, is_new, &server);
     tracing::info!(url = page, "web UI available");
     print_ready(&addresses);
@@ -223,9 +226,9 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
         let Command::Serve(args) = args.command else {
             return Ok(changed);
         };
-        check(&args, &settings).await?;
+        let (config, _) = check(&args, &settings).await?;
         reloader.reload(limits(&args))?;
-        reloader.set_monitored_jobs(&options(&args));
+        reloader.set_monitored_jobs(&config);
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
@@ -299,6 +302,12 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         shards: ShardCount::new(args.shards).context("--shards must be a power of two")?,
         keepalive_interval: args.keepalive_interval,
         keepalive_timeout: args.keepalive_timeout,
+        name: args.name.clone().unwrap_or_default(),
+        monitored_prefixes: args.monitored_prefixes.clone(),
+        permanent_prefixes: args.permanent_prefixes.clone(),
+        monitored_jobs: args.monitored_jobs.clone(),
+        overdue_after: args.overdue_after.iter().cloned().collect(),
+        runs: run_limits(args),
         ..ServerConfig::default()
     };
     Ok((config, listen))
@@ -338,7 +347,7 @@ fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
         ));
     }
 
-    let other = ServerOptions::OTHER_PREFIX;
+    let other = ServerConfig::OTHER_PREFIX;
     if prefixes.iter().any(|prefix| prefix == other) {
         problems.push(format!(
             "--monitored-prefixes: `{other}` is reserved as the metric label for all remaining keys; remove it, or \
@@ -450,20 +459,16 @@ fn limits(args: &ServeArgs) -> Limits {
     limits
 }
 
-fn options(args: &ServeArgs) -> ServerOptions {
-    let mut options = ServerOptions::default();
-    options.monitored_prefixes.clone_from(&args.monitored_prefixes);
-    options.name = args.name.clone().unwrap_or_default();
-    options.permanent_prefixes.clone_from(&args.permanent_prefixes);
-    options.monitored_jobs.clone_from(&args.monitored_jobs);
-    options.overdue_after = args.overdue_after.iter().cloned().collect();
-    options.runs.ids_per_key_max = args.ids_per_key_max as usize;
-    options.runs.ids_max = args.job_ids_max as usize;
-    options.runs.protected_per_key_max = args.protected_ids_per_key_max as usize;
-    options.runs.protected_max = args.protected_ids_max as usize;
-    options.runs.keys_max = args.job_keys_max as usize;
-    options.runs.runs_per_key_max = args.runs_per_key_max as usize;
-    options
+fn run_limits(args: &ServeArgs) -> RunLimits {
+    RunLimits {
+        ids_per_key_max: args.ids_per_key_max as usize,
+        ids_max: args.job_ids_max as usize,
+        protected_per_key_max: args.protected_ids_per_key_max as usize,
+        protected_max: args.protected_ids_max as usize,
+        keys_max: args.job_keys_max as usize,
+        runs_per_key_max: args.runs_per_key_max as usize,
+        ..RunLimits::default()
+    }
 }
 
 /// Returns the location of the admin socket.

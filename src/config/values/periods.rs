@@ -23,7 +23,6 @@ const WEEKDAYS: [&str; 7] = [
 /// The periods of `lock --every`, and their ids. Changing an id makes a job run again, and twice per period while
 /// hosts have different releases.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum Period {
     Hour,
     Day,

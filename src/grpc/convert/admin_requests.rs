@@ -7,7 +7,7 @@ use ticketlock_proto::v1;
 
 use super::requests::{key, text, ticket, token};
 use crate::config::limits::Limits;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
 /// A validated `ForceUnlock` request, whose target is a fencing token, or `CancelTicket` request, whose target is a
 /// ticket.
@@ -20,7 +20,7 @@ pub struct OperatorRequest<Target> {
 }
 
 /// Validates and converts a `ForceUnlock` request. The reason is required.
-pub fn force_request(request: &v1::ForceUnlockRequest, limits: &Limits) -> Result<OperatorRequest<Token>, Failure> {
+pub fn force_request(request: &v1::ForceUnlockRequest, limits: &Limits) -> Result<OperatorRequest<Token>, ApiError> {
     Ok(OperatorRequest {
         key: key(&request.key, limits)?,
         target: token("fencing_token", request.fencing_token)?,
@@ -33,7 +33,7 @@ pub fn force_request(request: &v1::ForceUnlockRequest, limits: &Limits) -> Resul
 pub fn cancel_request(
     request: &v1::CancelTicketRequest,
     limits: &Limits,
-) -> Result<OperatorRequest<TicketId>, Failure> {
+) -> Result<OperatorRequest<TicketId>, ApiError> {
     Ok(OperatorRequest {
         key: key(&request.key, limits)?,
         target: ticket("ticket", request.ticket)?,
@@ -43,7 +43,7 @@ pub fn cancel_request(
 }
 
 /// Returns the reason and the name of the operator of a `Drain` request. Both may be empty.
-pub fn drain_request(request: &v1::DrainRequest, limits: &Limits) -> Result<(Arc<str>, Arc<str>), Failure> {
+pub fn drain_request(request: &v1::DrainRequest, limits: &Limits) -> Result<(Arc<str>, Arc<str>), ApiError> {
     Ok((
         operator_text("reason", &request.reason, 0, limits)?,
         operator_text("by", &request.by, 0, limits)?,
@@ -56,6 +56,6 @@ pub(in crate::grpc) fn operator_text(
     value: &str,
     min: usize,
     limits: &Limits,
-) -> Result<Arc<str>, Failure> {
+) -> Result<Arc<str>, ApiError> {
     text(ErrorReason::InvalidReason, field, value, min, limits.reason_bytes_max)
 }

@@ -11,14 +11,14 @@ use ticketlock_proto::v1;
 
 use super::requests::{check_text, once_id, prefix, sequence_number};
 use crate::config::limits::Limits;
-use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::status::{ApiError, ErrorReason};
 
 /// Bound: the length of a pool member's name.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Validates a freeze's scope: all keys under the prefix `value`, or only the key `value` if `is_exact` is set.
-pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limits) -> Result<Scope, Failure> {
-    let refuse = |problem| Err(Failure::field(ErrorReason::InvalidPrefix, "prefix", problem));
+pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limits) -> Result<Scope, ApiError> {
+    let refuse = |problem| Err(ApiError::field(ErrorReason::InvalidPrefix, "prefix", problem));
     match value {
         None => refuse("missing; specify a key prefix, or an empty string for all keys"),
         Some("") if is_exact => refuse("must not be empty when is_exact is set"),
@@ -31,13 +31,13 @@ pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limit
 }
 
 /// Validates a manual hold's `permits` and returns its lock mode. 0 means an exclusive hold of the whole key.
-pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode, Failure> {
+pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode, ApiError> {
     if permits == 0 {
         return Ok(Mode::Exclusive);
     }
     if permits > limits.permits_max {
         let problem = format!("expected at most {}, got {permits}", limits.permits_max);
-        return Err(Failure::field(ErrorReason::InvalidPermits, "permits", problem).with("limit", limits.permits_max));
+        return Err(ApiError::field(ErrorReason::InvalidPermits, "permits", problem).with("limit", limits.permits_max));
     }
     Ok(Mode::Permits {
         permits,
@@ -50,11 +50,11 @@ pub(in crate::grpc) fn manual_error(error: ApiError, permits: u32) -> ApiError {
     match error {
         ApiError::Refused(Refusal::CapacityMismatch { capacity: 0 }) => {
             let problem = "unknown pool; check the key with `ticketlock pool ls`, or omit this field";
-            Failure::field(ErrorReason::InvalidPermits, "permits", problem).into()
+            ApiError::field(ErrorReason::InvalidPermits, "permits", problem).into()
         }
         ApiError::Refused(Refusal::CapacityMismatch { capacity }) => {
             let problem = format!("expected at most {capacity} (the pool's size), got {permits}");
-            let failure = Failure::field(ErrorReason::CapacityMismatch, "permits", problem);
+            let failure = ApiError::field(ErrorReason::CapacityMismatch, "permits", problem);
             failure.with("capacity", capacity).into()
         }
         other => other,
@@ -114,7 +114,7 @@ pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Ar
 
 /// Validates a `Forget` request, which names either a `once` ID to forget or a sequence number to lower the key to.
 pub(in crate::grpc) fn forget(request: &v1::ForgetRequest) -> Result<Forget, ApiError> {
-    let invalid = |field, problem: &str| ApiError::field(Reason::InvalidJob, field, problem);
+    let invalid = |field, problem: &str| ApiError::field(ErrorReason::InvalidJob, field, problem);
     match (&request.once, request.lower_to) {
         (Some(id), None) => Ok(Forget::Once(once_id(id)?)),
         (None, Some(number)) => Ok(Forget::Above(sequence_number("lower_to", number)?)),
@@ -127,5 +127,5 @@ pub(in crate::grpc) fn forget(request: &v1::ForgetRequest) -> Result<Forget, Api
 }
 
 pub(in crate::grpc) fn invalid_pool(field: &'static str, problem: &str) -> ApiError {
-    ApiError::field(Reason::InvalidPool, field, problem)
+    ApiError::field(ErrorReason::InvalidPool, field, problem)
 }

@@ -5,19 +5,18 @@
 
 mod durations;
 mod options;
-mod released;
 mod values;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{self, Renew, Unlock};
-use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::types::{EventOptions, LockSpec, OnDisconnect, Token};
 use ticketlock_proto::v1;
 
 use crate::config::limits::Limits;
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use durations::{lock_delay, max_hold, min_hold, ttl, wait_timeout};
 use options::{attach_only, enclosing, job, kept_by, metadata, mode, on_disconnect, outcome, same_owner};
 use values::{number_in_range, optional_owner, request_id};
@@ -25,31 +24,27 @@ use values::{number_in_range, optional_owner, request_id};
 pub use durations::revoke_within;
 pub(in crate::grpc) use durations::{ack_patience, required_duration};
 pub(super) use options::{once_id, sequence_number};
-pub use released::{lock_request, lock_request_for, try_lock_request, unlock_request, unlock_request_for};
 pub(super) use values::check_text;
 pub use values::{key, owner, prefix};
 pub(in crate::grpc) use values::{text, ticket, token};
 
 /// Validates and converts a `Lock` request.
-pub(in crate::grpc) fn lock_with_options(
-    mut request: v1::LockRequest,
-    limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, ApiError> {
+pub fn lock_request(mut request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, ApiError> {
     if request.if_granted != 0 {
         let problem = "only supported on a Session stream; omit this field";
-        return Err(Failure::field(ErrorReason::Unimplemented, "if_granted", problem).into());
+        return Err(ApiError::field(ErrorReason::Unimplemented, "if_granted", problem).into());
     }
     let owner = owner(&request.owner, limits)?;
     take_lock(owner, &mut request, limits)
 }
 
-/// Like [`lock_with_options`], but with an already validated owner. Moves only the metadata out of the message, so that
+/// Like [`lock_request`], but with an already validated owner. Moves only the metadata out of the message, so that
 /// a session can reuse its other buffers.
-pub(in crate::grpc) fn take_lock(
+pub fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
     limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, ApiError> {
+) -> Result<command::LockRequest, ApiError> {
     let attach = request.attach.unwrap_or_default();
     let attach_only = attach_only(attach.mode)?;
     let events = request.events.unwrap_or_default();
@@ -67,20 +62,24 @@ pub(in crate::grpc) fn take_lock(
         newest: request.newest,
         metadata: metadata(&mut request.metadata, limits)?,
         client: None,
+        is_manual: false,
     };
 
-    let mut options = RequestOptions::default();
-    options.kept_by = kept_by(request);
-    // Also set for LEASE and GRACE, because a retry keeps the policy of its first attempt, which may be the default.
-    options.outlives_stream = request.on_disconnect() != v1::OnDisconnect::Release;
-    options.reports_detach = request.reports_detach;
-    options.queues_again = request.queues_again;
-    options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
-    if let Some(stated) = &request.enclosing {
-        options.enclosing = Some(enclosing(stated, limits)?);
-    }
+    let options = LockOptions {
+        kept_by: kept_by(request),
+        // Also set for LEASE and GRACE, because a retry keeps the policy of its first attempt, which may be the default.
+        outlives_stream: request.on_disconnect() != v1::OnDisconnect::Release,
+        reports_detach: request.reports_detach,
+        queues_again: request.queues_again,
+        job: job(&spec, request.once.as_deref(), request.sequence, request.record_run)?,
+        enclosing: match &request.enclosing {
+            Some(stated) => Some(enclosing(stated, limits)?),
+            None => None,
+        },
+        ..LockOptions::default()
+    };
 
-    let request = command::LockRequest {
+    Ok(command::LockRequest {
         spec: Arc::new(spec),
         attach_number: attach.number,
         attach_only,
@@ -93,15 +92,12 @@ pub(in crate::grpc) fn take_lock(
             contended: events.contended,
             expiring: events.expiring,
         },
-    };
-    Ok(request.with(options))
+        options,
+    })
 }
 
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
-pub(in crate::grpc) fn try_lock_with_options(
-    mut request: v1::TryLockRequest,
-    limits: &Limits,
-) -> Result<WithOptions<command::LockRequest>, ApiError> {
+pub fn try_lock_request(mut request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, ApiError> {
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner: owner(&request.owner, limits)?,
@@ -116,19 +112,22 @@ pub(in crate::grpc) fn try_lock_with_options(
         newest: false,
         metadata: metadata(&mut request.metadata, limits)?,
         client: None,
+        is_manual: false,
     };
     let ttl = ttl(request.ttl.as_ref(), limits)?.unwrap_or(limits.ttl_default);
-    let mut options = RequestOptions::default();
-    options.job = job(&spec, request.once.as_deref(), None, request.record_run)?;
-    options.reports_detach = request.reports_detach;
-    Ok(command::LockRequest::new(spec, ttl).with(options))
+    let options = LockOptions {
+        job: job(&spec, request.once.as_deref(), None, request.record_run)?,
+        reports_detach: request.reports_detach,
+        ..LockOptions::default()
+    };
+    Ok(command::LockRequest {
+        options,
+        ..command::LockRequest::new(spec, ttl)
+    })
 }
 
 /// Validates and converts an `Unlock` request. It must contain a fencing token, a request id, or both.
-pub(in crate::grpc) fn unlock_with_options(
-    mut request: v1::UnlockRequest,
-    limits: &Limits,
-) -> Result<WithOptions<Unlock>, Failure> {
+pub fn unlock_request(mut request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, ApiError> {
     // A request ID only identifies a lock together with its owner, so the owner is required. If both the token and the
     // request ID are missing, let `take_unlock` report the missing token rather than a missing owner.
     let owner = if request.fencing_token == 0 && !request.request_id.is_empty() {
@@ -139,48 +138,40 @@ pub(in crate::grpc) fn unlock_with_options(
     take_unlock(owner, &mut request, limits)
 }
 
-/// Like [`unlock_with_options`], but with an already validated owner. Moves only the outcome out of the message, so
+/// Like [`unlock_request`], but with an already validated owner. Moves only the outcome out of the message, so
 /// that a session can reuse its other buffers.
-pub(in crate::grpc) fn take_unlock(
-    owner: Arc<str>,
-    request: &mut v1::UnlockRequest,
-    limits: &Limits,
-) -> Result<WithOptions<Unlock>, Failure> {
+pub fn take_unlock(owner: Arc<str>, request: &mut v1::UnlockRequest, limits: &Limits) -> Result<Unlock, ApiError> {
     let key = key(&request.key, limits)?;
     let unlock_id = request_id("unlock_id", &request.unlock_id)?;
     let request_id = request_id("request_id", &request.request_id)?;
     let token = match (request.fencing_token, request_id) {
         (0, None) => {
             let problem = "missing; set fencing_token or request_id";
-            return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem));
+            return Err(ApiError::field(ErrorReason::InvalidToken, "fencing_token", problem));
         }
         (0, Some(_)) => None,
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
 
-    let mut options = RequestOptions::default();
-    options.unlock_id = unlock_id;
-    options.outcome_if_detached = request.outcome_if_detached;
-    options.is_outcome_default = request.outcome_is_default;
-    options.is_abandoned = request.abandoned;
-    options.is_max_hold_reached = request.max_hold_reached;
-    options.is_stopped = request.stopped;
-    options.is_stopped_by_revoke = request.stopped_by_revoke;
-
     let stated_outcome = match request.outcome.take() {
-        // Ignore the outcome of an abandoned lock. Clients only send it for older servers, which ignore `abandoned`.
+        // Ignore the outcome of an abandoned lock. A client may send LOST along with `abandoned`.
         Some(stated) if !request.abandoned => stated,
         _ => v1::Outcome::default(),
     };
-    let outcome = outcome(stated_outcome, limits)?;
-    let unlock = Unlock {
+    Ok(Unlock {
         key,
         owner,
         token,
         request_id,
-        outcome,
-    };
-    Ok(unlock.with(options))
+        unlock_id,
+        outcome: outcome(stated_outcome, limits)?,
+        outcome_if_detached: request.outcome_if_detached,
+        is_outcome_default: request.outcome_is_default,
+        is_max_hold_reached: request.max_hold_reached,
+        is_abandoned: request.abandoned,
+        is_stopped: request.stopped,
+        is_stopped_by_revoke: request.stopped_by_revoke,
+    })
 }
 
 /// A validated item of a `Renew` request.
@@ -192,19 +183,19 @@ pub enum ValidatedRenewal {
 
 /// Validates and converts a `Renew` request. Except for an invalid `ttl`, each invalid field is an error of the whole
 /// request.
-pub fn renew_request(request: v1::RenewRequest, limits: &Limits) -> Result<Vec<ValidatedRenewal>, Failure> {
+pub fn renew_request(request: v1::RenewRequest, limits: &Limits) -> Result<Vec<ValidatedRenewal>, ApiError> {
     let owner = optional_owner(&request.owner, limits)?;
     let count = request.items.len();
     if count == 0 || count > limits.page_max {
         let problem = format!("expected 1 to {} items, got {count}", limits.page_max);
-        return Err(Failure::field(ErrorReason::InvalidItems, "items", problem).with("limit", limits.page_max));
+        return Err(ApiError::field(ErrorReason::InvalidItems, "items", problem).with("limit", limits.page_max));
     }
     let items = request.items.iter();
     items.map(|item| renew_item(&owner, item, limits)).collect()
 }
 
 /// Validates and converts one item of a `Renew` request.
-pub fn renew_item(owner: &Arc<str>, item: &v1::RenewItem, limits: &Limits) -> Result<ValidatedRenewal, Failure> {
+pub fn renew_item(owner: &Arc<str>, item: &v1::RenewItem, limits: &Limits) -> Result<ValidatedRenewal, ApiError> {
     let key = key(&item.key, limits)?;
     let token = token("fencing_token", item.fencing_token)?;
     Ok(match ttl(item.ttl.as_ref(), limits) {
@@ -213,31 +204,25 @@ pub fn renew_item(owner: &Arc<str>, item: &v1::RenewItem, limits: &Limits) -> Re
             owner: Arc::clone(owner),
             token,
             ttl,
+            detaches: item.detach,
         }),
         Err(_) => ValidatedRenewal::InvalidTtl,
     })
 }
 
-/// Attaches the `RenewItem.detach` flag to a validated renewal.
-pub(in crate::grpc) fn renewal_with_options(renew: Renew, detaches: bool) -> WithOptions<Renew> {
-    let mut renewal = WithOptions::from(renew);
-    renewal.options.detaches = detaches;
-    renewal
-}
-
 /// Validates a page size or a waiters limit; 0 means `default`.
-pub fn result_limit(field: &'static str, value: u32, default: usize, limits: &Limits) -> Result<usize, Failure> {
+pub fn result_limit(field: &'static str, value: u32, default: usize, limits: &Limits) -> Result<usize, ApiError> {
     let size = usize::try_from(value).unwrap_or(usize::MAX);
     if size > limits.page_max {
         let problem = format!("expected at most {}, got {value}", limits.page_max);
-        return Err(Failure::field(ErrorReason::InvalidPage, field, problem).with("limit", limits.page_max));
+        return Err(ApiError::field(ErrorReason::InvalidPage, field, problem).with("limit", limits.page_max));
     }
     Ok(if size == 0 { default } else { size })
 }
 
 /// Returns the key after which a page begins, or `None` for the first page.
-pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failure> {
-    let refuse = || Failure::field(ErrorReason::InvalidPage, "page_token", "not a valid page token");
+pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, ApiError> {
+    let refuse = || ApiError::field(ErrorReason::InvalidPage, "page_token", "not a valid page token");
 
     if value.is_empty() {
         return Ok(None);

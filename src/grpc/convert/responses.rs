@@ -7,7 +7,6 @@ mod fields;
 pub(in crate::grpc) mod jobs;
 mod keys;
 mod refusals;
-mod released;
 
 use std::time::Duration;
 
@@ -20,16 +19,15 @@ use crate::service::warnings::Warning;
 use fields::lost_reason;
 
 pub use changes::history;
-pub(in crate::grpc) use changes::{detailed_watch_response, full_history, revoked};
+pub(in crate::grpc) use changes::{full_history, revoked, watch_response};
 pub(in crate::grpc) use control::{availability, freeze, promotion};
 pub use events::revoke_requested;
 pub(in crate::grpc) use events::{lock_response, session_event, try_result};
 pub(in crate::grpc) use fields::{FIELD_OVERHEAD_BYTES, list_bytes, outcome, permits, timestamp};
 pub use fields::{duration_field, lost, proto_duration};
 pub use keys::lock_info;
-pub(in crate::grpc) use keys::{holder_with_details, key_state, member, pool, waiter, waiter_with_job};
+pub(in crate::grpc) use keys::{holder_with_job, key_state, member, pool, waiter, waiter_with_job};
 pub(in crate::grpc) use refusals::refusal;
-pub use released::{explanation, granted, lock_event, queued, refused, watch_response};
 
 /// Converts the server's health warnings. Their causes are included only if `may_know_reasons` is set, which is for
 /// clients that may inspect all keys.
@@ -49,12 +47,22 @@ pub(in crate::grpc) fn warnings(warnings: Vec<Warning>, may_know_reasons: bool) 
 pub fn unlock_response(reply: &UnlockReply) -> v1::UnlockResponse {
     let mut response = v1::UnlockResponse::default();
     let result = match reply {
-        UnlockReply::Released { claims } => {
-            response.hold_count = *claims;
+        UnlockReply::Released(released) => {
+            response.hold_count = released.claims;
+            response.was_connected = released.was_at_work;
+            response.outcome_was_required = released.was_outcome_required;
             v1::UnlockResult::Released
         }
         UnlockReply::Cancelled => v1::UnlockResult::Cancelled,
-        UnlockReply::AlreadyReleased { ended_by } => {
+        UnlockReply::AlreadyReleased {
+            ended_by,
+            is_released_by_other,
+        } => {
+            response.set_released_by(match is_released_by_other {
+                Some(true) => v1::ReleasedBy::Other,
+                Some(false) => v1::ReleasedBy::Unknown,
+                None => v1::ReleasedBy::Unspecified,
+            });
             if let Some(reason) = ended_by {
                 response.ended_by = lost_reason(reason).into();
             }

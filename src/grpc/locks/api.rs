@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
@@ -28,7 +27,7 @@ use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::deadline::CallDeadline;
 use crate::http_api::FromHttpApi;
 use crate::service::{DetachProbe, HistoryFilter, RenewedLease, Service};
-use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::Telemetry;
 
 /// The maximum number of keys that are read at once for a page.
@@ -64,12 +63,7 @@ impl LockApi {
 
     /// Authorizes a lock request and records its client in it. With an access file, also qualifies the owner with the
     /// caller's identity.
-    fn identify(
-        &self,
-        connection: &Connection,
-        caller: &Caller,
-        request: &mut WithOptions<LockRequest>,
-    ) -> Result<(), ApiError> {
+    fn identify(&self, connection: &Connection, caller: &Caller, request: &mut LockRequest) -> Result<(), ApiError> {
         calls::admit_lock(&self.service, caller, request, connection)?;
         if !caller.is_unrestricted() {
             let owner = caller.full_owner(&request.spec.owner, self.service.limits().owner_bytes_max)?;
@@ -111,7 +105,7 @@ impl LockApi {
         let limits = stream_limits(&self.service, &request);
         let deadline = request.extensions().get::<CallDeadline>().copied();
         let has_default_policy = request.get_ref().on_disconnect() == v1::OnDisconnect::Unspecified;
-        let mut request = requests::lock_with_options(request.into_inner(), &limits)?;
+        let mut request = requests::lock_request(request.into_inner(), &limits)?;
         if let Some(deadline) = deadline
             && has_default_policy
         {
@@ -124,7 +118,7 @@ impl LockApi {
         let mode = request.spec.mode;
         let leaves_queue_at = request.options.leaves_queue_at;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
-        let events = self.service.lock_with_options(request, probe).await?;
+        let events = self.service.lock(request, probe).await?;
         let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
         responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
         responses.leaves_queue_at = leaves_queue_at;
@@ -135,53 +129,53 @@ impl LockApi {
     async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
         let connection = connection_of(&request)?;
         let caller = caller_of(&request);
-        let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
+        let mut request = requests::try_lock_request(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
         let spec = Arc::clone(&request.spec);
-        let tried = self.service.try_lock_with_options(request).await?;
-        if let TryReply::Refused { reason, .. } = tried.reply {
-            self.telemetry.count_refusal_because(spec.mode, reason, tried.cause());
-            self.telemetry.count_refused_try(&spec.key, reason, tried.cause());
+        let reply = self.service.try_lock(request).await?;
+        if let TryReply::Refused(refused) = &reply {
+            self.telemetry.count_refusal(spec.mode, refused);
+            self.telemetry
+                .count_refused_try(&spec.key, refused.reason, refused.cause.as_deref());
         }
         Ok(v1::TryLockResponse {
             store_id: self.service.store_id().to_vec(),
-            result: Some(responses::try_result(tried, &caller)),
+            result: Some(responses::try_result(reply, &caller)),
         })
     }
 
     /// Releases a lock, or cancels a waiting request.
     async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, ApiError> {
         let caller = caller_of(&request);
-        let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
+        let mut unlock = requests::unlock_request(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self.full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))?;
-        if unlock.options.outcome_if_detached && unlock.token.is_none() {
+        if unlock.outcome_if_detached && unlock.token.is_none() {
             let problem = "missing; required when outcome_if_detached is set";
-            return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
+            return Err(ApiError::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
         }
 
-        let (reply, details) = self.service.unlock_with_options(unlock).await?;
-        Ok(calls::unlock_result(&self.telemetry, &reply, details))
+        let reply = self.service.unlock(unlock).await?;
+        Ok(calls::unlock_result(&self.telemetry, &reply))
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
     async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, ApiError> {
         let caller = caller_of(&request);
-        let detaches: Vec<bool> = request.get_ref().items.iter().map(|item| item.detach).collect();
+
         let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
         let mut renewals = Vec::new();
-        for (item, detaches) in items.iter().zip(detaches) {
+        for item in &items {
             match calls::admit_renewal(&self.service, &caller, item) {
                 // A key of another partition is simply reported as not held. Failing the whole request would cost the
                 // client its other locks.
-                Err(error) if items.len() > 1 && error.reason() == Reason::WrongPartition => {}
+                Err(error) if items.len() > 1 && error.reason() == ErrorReason::WrongPartition => {}
                 admitted => admitted?,
             }
             if let ValidatedRenewal::Valid(renew) = item {
                 let stated = Arc::clone(&renew.owner);
                 let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated)?;
-                let renew = Renew { owner, ..renew.clone() };
-                renewals.push(requests::renewal_with_options(renew, detaches));
+                renewals.push(Renew { owner, ..renew.clone() });
             }
         }
         let mut leases = self.service.renew_leases(renewals).await?.into_iter();
@@ -210,8 +204,8 @@ impl LockApi {
         let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
         let owner = calls::owner_of_get(&caller, &request, limits)?;
         let read = self.service.read_key(&request.key, waiters_limit, owner.as_deref());
-        let state = read.await?;
-        Ok(calls::get_result(&state, limits))
+        let view = read.await?;
+        Ok(calls::get_result(&view, limits))
     }
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
@@ -301,8 +295,8 @@ impl LockApi {
         for keys in contended.chunks(KEYS_PER_READ_MAX) {
             // Each read waits for the store, so run them concurrently.
             let reads = Vec::from_iter(keys.iter().map(|key| self.service.read_key(key, waiters_limit, None)));
-            for state in try_join_all(reads).await? {
-                let info = responses::lock_info(state.view, bytes_left);
+            for view in try_join_all(reads).await? {
+                let info = responses::lock_info(view, bytes_left);
                 let bytes = info.encoded_len() + FIELD_OVERHEAD_BYTES;
                 if bytes > bytes_left {
                     return Ok(page);
@@ -343,8 +337,8 @@ impl LockApi {
                 .await?;
             let is_last_read = views.len() < wanted;
 
-            for state in views {
-                let info = responses::lock_info(state, bytes_max);
+            for view in views {
+                let info = responses::lock_info(view, bytes_max);
                 bytes += info.encoded_len() + FIELD_OVERHEAD_BYTES;
                 if page.locks.len() == page_size || (bytes > bytes_max && !page.locks.is_empty()) {
                     page.next_page_token = after.as_deref().map(requests::to_page_token).unwrap_or_default();
@@ -417,10 +411,10 @@ pub(in crate::grpc) fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-pub(in crate::grpc) fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
+pub(in crate::grpc) fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, ApiError> {
     match request.extensions().get() {
         Some(RequestConnection(connection)) => Ok(Arc::clone(connection)),
-        None => Err(Failure::new(
+        None => Err(ApiError::new(
             ErrorReason::Bug,
             "internal error: the request has no connection",
         )),
@@ -502,7 +496,7 @@ impl LockService for LockApi {
 
 /// Makes a waiter leave the queue shortly before its call's deadline. A later grant might never reach the client, and
 /// would then block the key for a lease (T11).
-fn end_wait_before(deadline: CallDeadline, request: &mut WithOptions<LockRequest>) {
+fn end_wait_before(deadline: CallDeadline, request: &mut LockRequest) {
     let CallDeadline { start, timeout } = deadline;
     let wait_max = timeout.saturating_sub(GRANT_DELIVERY).max(timeout / 2);
     match request.spec.wait_timeout {

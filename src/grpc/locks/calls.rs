@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
-use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{Event, UnlockDetails};
+use ticketlock_core::output::{Event, KeyView};
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
 use ticketlock_proto::v1;
@@ -15,9 +14,9 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
+use crate::service::Service;
 use crate::service::prefix_set::PrefixSet;
-use crate::service::{KeyState, Service, TicketEvent};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::ApiError;
 use crate::telemetry::{Renewal, Telemetry};
 
 /// The approximate maximum number of waiters, across all keys, in one read for a list.
@@ -115,7 +114,7 @@ pub(in crate::grpc) fn check_partition(
 pub(in crate::grpc) fn admit_lock(
     service: &Service,
     caller: &Caller,
-    request: &mut WithOptions<LockRequest>,
+    request: &mut LockRequest,
     connection: &Connection,
 ) -> Result<(), ApiError> {
     caller.check(Permission::Acquire, &request.spec.key)?;
@@ -123,7 +122,7 @@ pub(in crate::grpc) fn admit_lock(
     check_partition(service, &request.spec.key, |own, _, owner| {
         owner.moving_to.as_deref() == Some(own)
     })?;
-    check_options(service, &request.options)?;
+
     if let Some(enclosing) = &mut request.options.enclosing {
         let may_hold = |key: &Arc<str>| caller.check(Permission::Acquire, key).is_ok();
         Arc::make_mut(enclosing).keys.retain(may_hold);
@@ -131,20 +130,6 @@ pub(in crate::grpc) fn admit_lock(
     let trust_owners = service.config().trust_owners || caller.has_identity();
     connection.identify(request, trust_owners)?;
     Ok(())
-}
-
-/// Rejects options that the store cannot persist across a restart.
-#[inline]
-pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions) -> Result<(), Failure> {
-    let is_plain = !options.is_manual && options.job.as_ref().is_none_or(|job| !job.has_conditions());
-    if is_plain || service.store().can_keep(options) {
-        return Ok(());
-    }
-    let store = service.store().name();
-    let text = format!(
-        "the {store} store cannot persist this kind of lock across a restart; use a server with a different store"
-    );
-    Err(Failure::new(ErrorReason::Unimplemented, text))
 }
 
 /// Checks that the client may release locks of this key on this server.
@@ -185,7 +170,7 @@ pub(in crate::grpc) fn owner_of_get(
     caller: &Caller,
     request: &v1::GetLockRequest,
     limits: &Limits,
-) -> Result<Option<Arc<str>>, Failure> {
+) -> Result<Option<Arc<str>>, ApiError> {
     if request.owner.is_empty() {
         return Ok(None);
     }
@@ -213,48 +198,24 @@ pub(in crate::grpc) fn admit_list(
 
 /// Updates the metrics for a lock event that is about to be sent.
 #[inline]
-pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, update: &TicketEvent) {
-    let ticket = update.ticket;
-    match &update.event {
+pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, ticket: TicketId, event: &Event) {
+    match event {
         Event::Granted(_) => telemetry.record_handoff(shard, ticket),
-        Event::Refused {
-            reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
-            ..
-        } => telemetry.count_refusal_because(mode, *reason, update.cause()),
-        // Count only requests that never got a ticket. The telemetry observer counts the others when their ticket
-        // leaves the queue.
-        Event::Refused {
-            reason: reason @ RefusedReason::Replaced,
-            ..
-        } if ticket == TicketId::default() => telemetry.count_refusal_because(mode, *reason, update.cause()),
+        Event::Refused(refused) => match refused.reason {
+            RefusedReason::WouldWait | RefusedReason::NotHeld => telemetry.count_refusal(mode, refused),
+            // Count only requests that never got a ticket. The telemetry observer counts the others when their ticket
+            // leaves the queue.
+            RefusedReason::Replaced if ticket == TicketId::default() => telemetry.count_refusal(mode, refused),
+            _ => {}
+        },
         _ => {}
     }
 }
 
 /// Counts the result of an unlock in the metrics, and converts it.
-pub(in crate::grpc) fn unlock_result(
-    telemetry: &Telemetry,
-    reply: &UnlockReply,
-    details: UnlockDetails,
-) -> v1::UnlockResponse {
-    if details.is_repetition {
-        // This is a retry, and the first attempt was already counted as `released`.
-        telemetry.count_unlock(&UnlockReply::AlreadyReleased { ended_by: None });
-    } else {
-        telemetry.count_unlock(reply);
-    }
-
-    let released_by = match details.is_released_by_other {
-        Some(true) => v1::ReleasedBy::Other,
-        Some(false) => v1::ReleasedBy::Unknown,
-        None => v1::ReleasedBy::Unspecified,
-    };
-    v1::UnlockResponse {
-        was_connected: details.was_at_work,
-        outcome_was_required: details.was_outcome_required,
-        released_by: released_by.into(),
-        ..responses::unlock_response(reply)
-    }
+pub(in crate::grpc) fn unlock_result(telemetry: &Telemetry, reply: &UnlockReply) -> v1::UnlockResponse {
+    telemetry.count_unlock(reply);
+    responses::unlock_response(reply)
 }
 
 /// Counts the result of a renewal in the metrics, and converts it. `left` is the new lease, or `None` if the lock is
@@ -273,13 +234,13 @@ pub(in crate::grpc) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewRes
 }
 
 /// Converts the state of a key into the response to `GetLock`, shortened so that it fits into a reply.
-pub(in crate::grpc) fn get_result(state: &KeyState, limits: &Limits) -> v1::GetLockResponse {
+pub(in crate::grpc) fn get_result(view: &KeyView, limits: &Limits) -> v1::GetLockResponse {
     let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
     let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
     v1::GetLockResponse {
-        held: !state.view.holders.is_empty(),
-        held_by_caller: state.view.is_held_by_caller,
-        completed: state.view.pending_outcome.as_ref().is_some_and(success),
-        lock: Some(responses::key_state(state, bytes_max)),
+        held: !view.holders.is_empty(),
+        held_by_caller: view.is_held_by_caller,
+        completed: view.pending_outcome.as_ref().is_some_and(success),
+        lock: Some(responses::key_state(view, bytes_max)),
     }
 }

@@ -2,7 +2,6 @@
 
 pub mod api;
 pub(super) mod calls;
-mod released;
 pub(super) mod scope;
 pub mod server_info;
 pub mod session;

@@ -24,7 +24,7 @@ use super::session_reader::RequestReader;
 use super::streams::CountedStream;
 use crate::access::Caller;
 use crate::service::{Service, Session};
-use crate::status::{ApiError, Failure};
+use crate::status::ApiError;
 use crate::telemetry::Telemetry;
 
 /// The number of steps (calls, messages and heartbeat renewals) after which a session yields to other tasks.
@@ -73,7 +73,7 @@ impl SessionResponses {
     }
 
     /// Executes the calls that have arrived and continues a heartbeat, up to a limit. An error ends the session.
-    fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
+    fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), ApiError> {
         let Self { reader, protocol, .. } = self;
         let clock = protocol.service.clock();
         let limits = protocol.service.limits();

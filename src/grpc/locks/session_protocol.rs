@@ -21,7 +21,7 @@ use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::{requests, responses};
 use crate::service::{Service, Session, StreamItem};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{SessionCall, Telemetry};
 
 /// The approximate maximum size of a response message. Larger batches are split to keep buffers small, but a single
@@ -106,7 +106,7 @@ impl Protocol {
         let Err(failure) = self.stream.check_access(context) else {
             return Ok(());
         };
-        if failure.reason != ErrorReason::PermissionDenied {
+        if failure.reason() != ErrorReason::PermissionDenied {
             return Err(self.stream.deny(failure.into()));
         }
         if self.session.holding() + self.session.waiting() > 0 {
@@ -125,8 +125,8 @@ impl Protocol {
     }
 
     /// Handles everything in a message except its calls. An error ends the session.
-    pub(super) fn handle_message(&mut self, message: &v1::SessionRequest) -> Result<(), Failure> {
-        let invalid = |problem| Err(Failure::field(ErrorReason::InvalidSession, "hello", problem));
+    pub(super) fn handle_message(&mut self, message: &v1::SessionRequest) -> Result<(), ApiError> {
+        let invalid = |problem| Err(ApiError::field(ErrorReason::InvalidSession, "hello", problem));
         self.session.received(message.number);
         match (&message.hello, &self.identity) {
             (Some(hello), None) => self.welcome(hello)?,
@@ -141,10 +141,10 @@ impl Protocol {
     }
 
     /// Executes a call. Only an invalid id is an error, which ends the session.
-    pub(super) fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), Failure> {
+    pub(super) fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), ApiError> {
         if call.id == 0 || self.session.has_lock(call.id) {
             let problem = format!("expected an unused, nonzero ID, got {}", call.id);
-            return Err(Failure::field(ErrorReason::InvalidSession, "calls.id", problem));
+            return Err(ApiError::field(ErrorReason::InvalidSession, "calls.id", problem));
         }
         if let Some(Call::Lock(request)) = &call.call
             && request.if_granted != 0
@@ -170,7 +170,7 @@ impl Protocol {
     }
 
     /// Validates `Hello`, keeps its content for the calls of the session, and responds with `Welcome`.
-    fn welcome(&mut self, hello: &v1::Hello) -> Result<(), Failure> {
+    fn welcome(&mut self, hello: &v1::Hello) -> Result<(), ApiError> {
         let limits = &self.service.limits();
         let stated_owner = requests::owner(&hello.owner, limits)?;
         let owner = if self.caller.is_unrestricted() {
@@ -204,7 +204,7 @@ impl Protocol {
     /// Executes one call. An error is its response, and does not end the session.
     fn execute_call(&mut self, id: u64, call: Option<&mut Call>, limits: &Limits) -> Result<(), ApiError> {
         let Some(identity) = &self.identity else {
-            return Err(Failure::new(ErrorReason::Bug, "a call was received before Hello").into());
+            return Err(ApiError::new(ErrorReason::Bug, "a call was received before Hello").into());
         };
 
         match call {
@@ -220,28 +220,25 @@ impl Protocol {
                 if let Some(access) = &mut self.stream.access {
                     access.add_key(&request.spec.key);
                 }
-                self.session.lock_with_kind(StreamKind::Session, id, request);
+                self.session.lock(StreamKind::Session, id, request);
             }
 
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
                 if request.outcome_if_detached {
                     let problem = "not supported on a Session stream; use the Unlock RPC";
-                    return Err(Failure::field(ErrorReason::Unimplemented, "outcome_if_detached", problem).into());
+                    return Err(ApiError::field(ErrorReason::Unimplemented, "outcome_if_detached", problem).into());
                 }
                 let unlock = requests::take_unlock(owner, request, limits)?;
                 calls::admit_unlock(&self.service, &self.caller, &unlock)?;
-                self.session.unlock_with_options(id, unlock);
+                self.session.unlock(id, unlock);
             }
 
             Some(Call::Renew(item)) => {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
                 calls::admit_renewal(&self.service, &self.caller, &renewal)?;
                 match renewal {
-                    requests::ValidatedRenewal::Valid(renew) => {
-                        let renew = requests::renewal_with_options(renew, item.detach);
-                        self.session.renew_with_options(id, renew);
-                    }
+                    requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
                     requests::ValidatedRenewal::InvalidTtl => {
                         let result = calls::invalid_ttl_result(&self.telemetry);
                         self.send_event(id, 0, CallEvent::Renew(result));
@@ -261,7 +258,7 @@ impl Protocol {
 
             Some(Call::List(request)) if request.most_contended => {
                 let problem = "not supported on a Session stream; use the ListLocks RPC";
-                return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem).into());
+                return Err(ApiError::field(ErrorReason::Unimplemented, "most_contended", problem).into());
             }
             Some(Call::List(request)) => {
                 let ListParameters {
@@ -281,7 +278,7 @@ impl Protocol {
 
             None => {
                 let problem = "missing, or not supported by this server";
-                return Err(Failure::field(ErrorReason::InvalidSession, "calls.call", problem).into());
+                return Err(ApiError::field(ErrorReason::InvalidSession, "calls.call", problem).into());
             }
         }
         Ok(())
@@ -339,20 +336,21 @@ impl Protocol {
             StreamItem::Lock {
                 shard,
                 mode,
-                update,
+                ticket,
+                event,
                 as_of,
             } => {
-                calls::count_event(&self.telemetry, *shard, *mode, update);
-                if matches!(update.event, Event::Superseded) {
+                calls::count_event(&self.telemetry, *shard, *mode, *ticket, event);
+                if matches!(event, Event::Superseded) {
                     return self.send_error(id, ApiError::Refused(Refusal::Superseded));
                 }
                 self.end_measurement(id);
                 self.buffer
-                    .push_with(|| responses::session_event(id, *as_of, update, &self.caller));
+                    .push_with(|| responses::session_event(id, *as_of, event, &self.caller));
             }
-            StreamItem::Unlock(Ok((reply, details))) => {
+            StreamItem::Unlock(Ok(reply)) => {
                 self.end_measurement(id);
-                let result = calls::unlock_result(&self.telemetry, reply, *details);
+                let result = calls::unlock_result(&self.telemetry, reply);
                 self.buffer.push_with(|| v1::SessionEvent {
                     id,
                     as_of: 0,
@@ -418,20 +416,20 @@ fn metric_call(call: &Call) -> SessionCall {
 }
 
 /// Returns the session's owner. A call may repeat the owner from `Hello`, but cannot name a different one.
-fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Failure> {
+fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, ApiError> {
     if owner.is_empty() || *owner == *identity.stated_owner {
         return Ok(Arc::clone(&identity.owner));
     }
     let problem = "differs from the owner in Hello; omit this field";
-    Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem))
+    Err(ApiError::field(ErrorReason::InvalidOwner, "owner", problem))
 }
 
 /// Bound: locks and waiting requests of one session.
-fn check_limits(session: &Session, limits: &Limits) -> Result<(), Failure> {
+fn check_limits(session: &Session, limits: &Limits) -> Result<(), ApiError> {
     let check = |count: usize, limit: u32, reason, name| {
         if count >= usize::try_from(limit).unwrap_or(usize::MAX) {
             let text = format!("too many {name}: the limit is {limit} per session (--{name}-per-connection-max)");
-            return Err(Failure::new(reason, text).with("limit", limit));
+            return Err(ApiError::new(reason, text).with("limit", limit));
         }
         Ok(())
     };

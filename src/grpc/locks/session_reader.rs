@@ -8,7 +8,7 @@ use ticketlock_proto::session_codec::reuse_calls;
 use ticketlock_proto::v1;
 use tonic::{Code, Status, Streaming};
 
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
 pub(super) struct RequestReader {
     requests: Streaming<v1::SessionRequest>,
@@ -52,7 +52,7 @@ impl RequestReader {
         &mut self,
         context: &mut Context<'_>,
         calls_max: usize,
-    ) -> Poll<Result<Option<v1::SessionRequest>, Failure>> {
+    ) -> Poll<Result<Option<v1::SessionRequest>, ApiError>> {
         let next = if self.is_closed {
             None
         } else {
@@ -63,7 +63,7 @@ impl RequestReader {
             return Poll::Ready(Ok(None));
         };
 
-        let invalid = |field, problem| Poll::Ready(Err(Failure::field(ErrorReason::InvalidSession, field, problem)));
+        let invalid = |field, problem| Poll::Ready(Err(ApiError::field(ErrorReason::InvalidSession, field, problem)));
         let expected = self.last_received + 1;
         if message.number != expected {
             return invalid("number", format!("expected {expected}, got {}", message.number));
@@ -89,12 +89,12 @@ impl RequestReader {
 }
 
 /// Returns the error for a message that the gRPC library could not read.
-fn unreadable(status: Status) -> Failure {
+fn unreadable(status: Status) -> ApiError {
     let reason = match status.code() {
         // A status with details can only come from our own limit on buffered requests (`net::session_body_limit`).
         _ if !status.details().is_empty() => ErrorReason::Overloaded,
         Code::ResourceExhausted | Code::OutOfRange => ErrorReason::MessageTooLarge,
         _ => ErrorReason::MalformedRequest,
     };
-    Failure::new(reason, status.message())
+    ApiError::new(reason, status.message())
 }

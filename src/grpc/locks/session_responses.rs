@@ -13,9 +13,7 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::requests;
 use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::service::{HeartbeatResult, Service};
-use crate::status::{ApiError, Reason};
-
-pub use super::released::{lock_event, session_error};
+use crate::status::{ApiError, ErrorReason};
 
 /// The maximum time between two heartbeats of a client, regardless of its locks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -215,7 +213,7 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
 pub(super) fn left_out() -> v1::SessionError {
     let message = "if_granted: this call was left out because it depends on a lock request that was not granted \
         immediately or is not in the same message";
-    call_error(ApiError::new(Reason::LeftOut, message))
+    call_error(ApiError::new(ErrorReason::LeftOut, message))
 }
 
 /// Converts the error of a call, which does not end the session.

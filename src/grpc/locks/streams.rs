@@ -8,8 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_util::StreamExt as _;
 use ticketlock_core::command::Refusal;
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{Event, Refused};
 use ticketlock_core::types::{Mode, RefusedReason, Time};
 use ticketlock_proto::v1;
 use tonic::{Request, Status};
@@ -23,7 +24,7 @@ use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
 use crate::grpc::net::proxy_headers;
 use crate::service::{Clock, LockStream, LockUpdate, Service, WatchStream};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
 /// Returns the limits for a long-lived stream. A proxy's connection reserves no streams for unary calls. The proxy
@@ -64,7 +65,7 @@ impl CountedStream {
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
         limits: &Limits,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         Self::open(connection, telemetry, limits, Rpc::WatchLocks, TicketState::None)
     }
 
@@ -73,7 +74,7 @@ impl CountedStream {
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
         limits: &Limits,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         Self::open(connection, telemetry, limits, Rpc::Other, TicketState::None)
     }
 
@@ -82,13 +83,13 @@ impl CountedStream {
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
         limits: &Limits,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         let stream = Self::open(connection, telemetry, limits, Rpc::Session, TicketState::Session)?;
         if connection.session_count().load(Ordering::SeqCst) > limits.sessions_per_connection_max {
             let limit = limits.sessions_per_connection_max;
             let text =
                 format!("too many sessions: the limit is {limit} per connection (--sessions-per-connection-max)");
-            return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
+            return Err(ApiError::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
         Ok(stream)
     }
@@ -98,12 +99,12 @@ impl CountedStream {
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
         limits: &Limits,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         let held = connection.holder_count().load(Ordering::SeqCst);
         if held >= limits.locks_per_connection_max {
             let limit = limits.locks_per_connection_max;
             let text = format!("too many locks: the limit is {limit} per connection (--locks-per-connection-max)");
-            return Err(Failure::new(ErrorReason::TooManyLocks, text).with("limit", limit));
+            return Err(ApiError::new(ErrorReason::TooManyLocks, text).with("limit", limit));
         }
         let stream = Self::open(connection, telemetry, limits, Rpc::Lock, TicketState::Waiting)?;
         // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be
@@ -111,7 +112,7 @@ impl CountedStream {
         if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
             let limit = limits.waiters_per_connection_max;
             let text = format!("too many waiters: the limit is {limit} per connection (--waiters-per-connection-max)");
-            return Err(Failure::new(ErrorReason::TooManyWaiters, text).with("limit", limit));
+            return Err(ApiError::new(ErrorReason::TooManyWaiters, text).with("limit", limit));
         }
         Ok(stream)
     }
@@ -140,7 +141,7 @@ impl CountedStream {
 
     /// Rechecks authorization. Call it before each message. After an error, end the stream with [`deny`](Self::deny).
     #[inline]
-    pub(super) fn check_access(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
+    pub(super) fn check_access(&mut self, context: &mut Context<'_>) -> Result<(), ApiError> {
         match &mut self.access {
             Some(access) => access.check(context),
             None => Ok(()),
@@ -181,7 +182,7 @@ impl CountedStream {
         limits: &Limits,
         rpc: Rpc,
         ticket_state: TicketState,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         connection.stream_count().fetch_add(1, Ordering::SeqCst);
         telemetry.stream_opened(rpc);
         // Order: create the stream before the check, so that dropping it reverts the counts.
@@ -199,7 +200,7 @@ impl CountedStream {
         // Sessions may use the reserved streams, because they send their unlocks on their own stream.
         if rpc != Rpc::Session && connection.stream_count().load(Ordering::SeqCst) > limit {
             let text = format!("too many long-lived streams: the limit is {limit} per connection");
-            return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
+            return Err(ApiError::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
 
         stream.set_ticket_state(ticket_state);
@@ -292,23 +293,23 @@ impl LockResponses {
             self.has_ended = true;
             return Poll::Ready(Some(Err(self.stream.deny(failure.into()))));
         }
-        let item = match ready!(self.events.poll_update(context)) {
+        let item = match ready!(self.events.poll_next_unpin(context)) {
             None => return Poll::Ready(None),
             Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
             Some(Ok(item)) => item,
         };
 
-        if let LockUpdate::Event(update) = &item {
-            calls::count_event(&self.stream.telemetry, self.shard, self.mode, update);
-            match update.event {
+        if let LockUpdate::Event { ticket, event } = &item {
+            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event);
+            match event {
                 Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
                 Event::Superseded => {
                     return Poll::Ready(Some(Err(self.fail(ApiError::Refused(Refusal::Superseded)))));
                 }
-                Event::Refused {
+                Event::Refused(Refused {
                     reason: RefusedReason::Disconnected,
                     ..
-                } if self.is_deadline_near() => {
+                }) if self.is_deadline_near() => {
                     self.awaits_deadline = true;
                     return Poll::Pending;
                 }
@@ -377,10 +378,10 @@ impl Stream for WatchResponses {
         if let Err(failure) = this.stream.check_access(context) {
             return Poll::Ready(Some(Err(this.stream.deny(failure.into()))));
         }
-        let next = this.events.poll_event(context).map(|event| match event {
+        let next = this.events.poll_next_unpin(context).map(|event| match event {
             None => None,
             Some(Err(error)) => Some(Err(this.stream.final_status(error))),
-            Some(Ok(event)) => Some(Ok(responses::detailed_watch_response(event, this.bytes_max))),
+            Some(Ok(event)) => Some(Ok(responses::watch_response(event, this.bytes_max))),
         });
         this.quiet.or_empty(next, context).map_ok(|mut message| {
             message.scope = this.scope.as_mut().and_then(WatchedScope::take_change);

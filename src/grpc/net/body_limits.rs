@@ -16,7 +16,7 @@ use tonic::body::Body;
 
 use super::connection::Connection;
 use crate::access::Caller;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{RefusedCall, Telemetry};
 
 /// Bound: the bytes that a connection may still buffer while its client address is over the limit.
@@ -81,7 +81,7 @@ impl ByteCount {
 /// Returns the error for a request that exceeds the limit of its address.
 pub(in crate::grpc) fn too_many_requests(limit: usize) -> Status {
     let text = "too many incomplete requests from this client address (--unread-bytes-per-address-max)";
-    Failure::new(ErrorReason::Overloaded, text).with("limit", limit).into()
+    ApiError::new(ErrorReason::Overloaded, text).with("limit", limit).into()
 }
 
 /// The connection of a response, and the bytes of this response that the client has not read yet.
@@ -213,7 +213,7 @@ impl LimitedBody {
     }
 
     /// Ends the response with an error.
-    fn fail(&mut self, failure: Failure) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn fail(&mut self, failure: ApiError) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let connection = &self.unread.connection;
         connection.unread_responses().end_response();
         let call = RefusedCall {
@@ -222,10 +222,10 @@ impl LimitedBody {
             name: None,
         };
         self.telemetry
-            .log_refused_call(&call, failure.reason.name(), &failure.message);
+            .log_refused_call(&call, failure.reason().name(), &failure.to_string());
         self.inner = None;
         let mut trailers = HeaderMap::new();
-        let added = self.telemetry.failure_status(failure).add_header(&mut trailers);
+        let added = self.telemetry.error_status(failure).add_header(&mut trailers);
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 }
@@ -251,7 +251,7 @@ impl http_body::Body for LimitedBody {
         let responses = this.unread.connection.unread_responses();
         if responses.is_full(unread, this.unread_max) {
             let text = "clients at this address are not reading their responses fast enough";
-            return this.fail(Failure::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
+            return this.fail(ApiError::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
         }
         let counted = frame.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread));
         Poll::Ready(Some(Ok(counted)))

@@ -19,7 +19,7 @@ use tonic::transport::server::Connected;
 
 use super::body_limits::ByteCount;
 use crate::service::Clock;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::sync::{DashMap, Mutex, Notify};
 use crate::telemetry::Telemetry;
 
@@ -134,22 +134,10 @@ impl Connections {
         })
     }
 
-    /// The maximum number of open connections.
-    #[must_use]
-    pub fn open_max(&self) -> usize {
-        self.open_max
-    }
-
-    /// Wraps a new connection. Returns `None` and closes it if too many are open. The clients of one address can use
-    /// half of them, so that others can still connect.
-    pub fn admit(self: &Arc<Self>, accepted: Accepted) -> Option<TrackedIo> {
-        self.admit_or_refuse(accepted)
-            .filter(|io| io.connection.exceeded.is_none())
-    }
-
-    /// Like [`admit`](Self::admit), but keeps a few over-limit connections open briefly, so that their requests can be
-    /// answered with [`Connection::refusal`].
-    pub(in crate::grpc) fn admit_or_refuse(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
+    /// Wraps a new connection. The clients of one address can use half of the limit, so that others can still connect.
+    /// A few over-limit connections stay open briefly, so that their requests can be answered with
+    /// [`Connection::refusal`]. For the others, this closes the connection and returns `None`.
+    pub(in crate::grpc) fn admit(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
         let usage = peer
             .ip()
             .map(|address| Arc::clone(&self.clients.entry(address).or_default()));
@@ -279,12 +267,12 @@ impl Connection {
     }
 
     /// If this connection is over a limit, returns the error with which to answer all of its requests.
-    pub(in crate::grpc) fn refusal(&self) -> Option<Failure> {
+    pub(in crate::grpc) fn refusal(&self) -> Option<ApiError> {
         let ExceededLimit { limit, counted } = self.exceeded?;
         let text = format!(
             "too many {counted}: the limit is {limit} (determined by --connections-max or the server's open file limit)"
         );
-        Some(Failure::new(ErrorReason::Overloaded, text).with("limit", limit))
+        Some(ApiError::new(ErrorReason::Overloaded, text).with("limit", limit))
     }
 
     /// Makes the server close this connection gracefully, with GOAWAY on HTTP/2.
@@ -312,12 +300,12 @@ impl Connection {
     /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so
     /// only clients on this machine may join its lock and receive its token, unless `trust_owners` is set.
     #[inline]
-    pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
+    pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), ApiError> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
             let problem = "REENTER is only allowed for clients on the server's host because a remote client could \
                            impersonate the holder; start the server with --trust-owners to allow REENTER for all \
                            clients";
-            return Err(Failure::field(ErrorReason::PermissionDenied, "same_owner", problem));
+            return Err(ApiError::field(ErrorReason::PermissionDenied, "same_owner", problem));
         }
         Arc::make_mut(&mut request.spec).client = Some(Arc::clone(&self.address));
         request.client_tickets = Some(Arc::clone(&self.usage.tickets));

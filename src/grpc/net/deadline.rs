@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 use crate::http_api::is_grpc;
 use crate::service::Clock;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::store::BoxFuture;
 use crate::telemetry::Telemetry;
 
@@ -76,7 +76,7 @@ impl Deadline {
     fn status(&self) -> Status {
         let text = "the call's deadline expired; to limit only the time spent waiting for a lock, use wait_timeout";
         self.telemetry
-            .failure_status(Failure::new(ErrorReason::DeadlineExceeded, text))
+            .error_status(ApiError::new(ErrorReason::DeadlineExceeded, text))
     }
 }
 

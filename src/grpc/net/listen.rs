@@ -25,7 +25,6 @@ pub trait Listen: Send + 'static {
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
     /// Returns true if this listener has a loopback address.
-    #[doc(hidden)]
     fn has_loopback_address(&self) -> bool {
         self.local_addr()
             .is_ok_and(|address| address.ip().to_canonical().is_loopback())

@@ -9,7 +9,7 @@ use http::header::HOST;
 use http::uri::Authority;
 use http::{Request, Uri, Version};
 
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
 /// The names under which local clients may reach the server.
 pub(in crate::grpc) struct LocalHosts {
@@ -25,7 +25,7 @@ impl LocalHosts {
     }
 
     /// Returns the failure for an HTTP/1 request to another name. Ignores `X-Forwarded-Host`, which the page can set.
-    pub(in crate::grpc) fn check<B>(&self, request: &Request<B>) -> Option<Failure> {
+    pub(in crate::grpc) fn check<B>(&self, request: &Request<B>) -> Option<ApiError> {
         let mut hosts = request.headers().get_all(HOST).into_iter();
         if request.version() >= Version::HTTP_2 || hosts.all(|host| self.allows(host.as_bytes())) {
             return None;
@@ -33,7 +33,7 @@ impl LocalHosts {
         let text = "the Host header is not allowed: without TLS or an access file, a server on loopback accepts only \
                     localhost, IP addresses and its advertised name. To allow a local proxy's name, start the server \
                     with --advertise http://NAME:PORT";
-        Some(Failure::new(ErrorReason::PermissionDenied, text))
+        Some(ApiError::new(ErrorReason::PermissionDenied, text))
     }
 
     fn allows(&self, header: &[u8]) -> bool {

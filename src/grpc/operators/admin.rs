@@ -21,7 +21,7 @@ use crate::grpc::convert::requests::revoke_within;
 use crate::grpc::convert::responses;
 use crate::grpc::locks::calls::check_own_key;
 use crate::service::{Clock, Service};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::store::StoreError;
 use crate::store::journal::backup_with_pause;
 use crate::sync::Mutex;
@@ -97,11 +97,11 @@ impl AdminApi {
     async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, ApiError> {
         if !self.service.store().is_persistent() {
             let text = format!("the {} store does not support backups", self.service.store().name());
-            return Err(Failure::new(ErrorReason::Unimplemented, text).into());
+            return Err(ApiError::new(ErrorReason::Unimplemented, text).into());
         }
         self.service.require_active()?;
         let operation = self.audit_log.start(request, "Backup", json!({}))?;
-        let failed = |error: String| Failure::new(ErrorReason::StoreUnavailable, error);
+        let failed = |error: String| ApiError::new(ErrorReason::StoreUnavailable, error);
         let permit = Arc::clone(&self.backups).acquire_owned().await;
         let permit = permit.map_err(|error| failed(error.to_string()))?;
         // Order: a pause that ends during the backup must still be recorded.
@@ -240,7 +240,7 @@ impl Stream for BackupParts {
                 "the backup timed out because the client read no data for {} s",
                 BACKUP_READ_TIMEOUT.as_secs()
             );
-            return Poll::Ready(Some(Err(Failure::new(ErrorReason::DeadlineExceeded, text).into())));
+            return Poll::Ready(Some(Err(ApiError::new(ErrorReason::DeadlineExceeded, text).into())));
         };
         let part = copy.bytes.chunks(PART_BYTES_MAX).nth(copy.sent).map(<[u8]>::to_vec);
         copy.sent += 1;

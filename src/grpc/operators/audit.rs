@@ -14,7 +14,7 @@ use tonic::Request;
 
 use crate::access::Caller;
 use crate::grpc::net::connection::RequestConnection;
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{timestamp, unix_time};
 use crate::text::printable_json;
 
@@ -67,7 +67,7 @@ impl AuditLog {
         request: &Request<T>,
         operation: &str,
         details: Value,
-    ) -> Result<AuditedOperation<'_>, Failure> {
+    ) -> Result<AuditedOperation<'_>, ApiError> {
         let client = match request.extensions().get() {
             Some(RequestConnection(connection)) => connection.address(),
             None => "unknown",
@@ -77,7 +77,7 @@ impl AuditLog {
     }
 
     /// As [`start`](Self::start), for an operation that the server performs itself.
-    pub fn start_for(&self, client: &str, operation: &str, details: Value) -> Result<AuditedOperation<'_>, Failure> {
+    pub fn start_for(&self, client: &str, operation: &str, details: Value) -> Result<AuditedOperation<'_>, ApiError> {
         self.start_as(client, None, operation, details)
     }
 
@@ -87,7 +87,7 @@ impl AuditLog {
         identity: Option<&str>,
         operation: &str,
         details: Value,
-    ) -> Result<AuditedOperation<'_>, Failure> {
+    ) -> Result<AuditedOperation<'_>, ApiError> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut record = json!({ "number": number, "operation": operation, "client": client, "request": details });
         if let (Some(identity), Some(fields)) = (identity, record.as_object_mut()) {
@@ -96,7 +96,7 @@ impl AuditLog {
         self.write(record).map_err(|error| {
             let text =
                 format!("the operation was not performed because the server cannot write to the audit log: {error}");
-            Failure::new(ErrorReason::StoreUnavailable, text)
+            ApiError::new(ErrorReason::StoreUnavailable, text)
         })?;
         Ok(AuditedOperation { log: self, number })
     }

@@ -20,7 +20,7 @@ use crate::grpc::locks::scope;
 use crate::service::browse::{BrowseQuery, Counts, Listing, Order};
 use crate::service::prefix_set::PrefixSet;
 use crate::service::{History, HistoryFilter};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::store::Role;
 
 /// Bound: the page offset, because all rows before the page must be collected and sorted.
@@ -45,7 +45,7 @@ impl OperatorApi {
 
         let permissions = caller.prefix_permissions().into_iter();
         v1::GetServerSummaryResponse {
-            name: service.options().name.clone(),
+            name: service.config().name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             store: service.store().name().to_owned(),
             is_active: !matches!(service.role(), Some(Role::Standby { .. })),
@@ -273,21 +273,21 @@ fn best_matches(mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
     keys
 }
 
-fn offset(value: u32) -> Result<usize, Failure> {
+fn offset(value: u32) -> Result<usize, ApiError> {
     if value > OFFSET_MAX {
         let problem = format!("expected at most {OFFSET_MAX}, got {value}; use a longer prefix to narrow the results");
-        return Err(Failure::field(ErrorReason::InvalidPage, "offset", problem));
+        return Err(ApiError::field(ErrorReason::InvalidPage, "offset", problem));
     }
     Ok(value as usize)
 }
 
-fn order(value: i32) -> Result<Order, Failure> {
+fn order(value: i32) -> Result<Order, ApiError> {
     match v1::KeyOrder::try_from(value) {
         Ok(v1::KeyOrder::Unspecified) => Ok(Order::Key),
         Ok(v1::KeyOrder::Holder) => Ok(Order::Holder),
         Ok(v1::KeyOrder::Held) => Ok(Order::LongestHeld),
         Ok(v1::KeyOrder::Waiters) => Ok(Order::MostWaiters),
-        Err(_) => Err(Failure::field(
+        Err(_) => Err(ApiError::field(
             ErrorReason::InvalidPage,
             "order",
             format!("expected a KeyOrder value, got {value}"),

@@ -18,7 +18,7 @@ use crate::grpc::convert::admin_requests::operator_text;
 use crate::grpc::convert::responses::{self, jobs, list_bytes};
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_partition};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
 /// Bound: freezes or pools on a page.
 const PAGE_MAX: usize = 100;
@@ -54,13 +54,13 @@ impl OperatorApi {
                 "the {store} store cannot persist freezes, pools, promotions or runs; use a server with a different \
                  store"
             );
-            return Err(Failure::new(ErrorReason::Unimplemented, text).into());
+            return Err(ApiError::new(ErrorReason::Unimplemented, text).into());
         }
         Ok(Notice::new(by, reason))
     }
 
     /// Validates a key, and returns the scope that only contains this key.
-    fn key_scope(&self, key: &str) -> Result<Scope, Failure> {
+    fn key_scope(&self, key: &str) -> Result<Scope, ApiError> {
         let key = requests::key(key, &self.admin.service.limits())?;
         Ok(Scope::new(key, true))
     }
@@ -72,7 +72,7 @@ impl OperatorApi {
         name: &str,
         notice: &Notice,
         mut fields: Value,
-    ) -> Result<AuditedOperation<'_>, Failure> {
+    ) -> Result<AuditedOperation<'_>, ApiError> {
         if let Some(fields) = fields.as_object_mut() {
             fields.insert("by".into(), json!(*notice.by));
             fields.insert("reason".into(), json!(*notice.reason));

@@ -6,4 +6,3 @@ mod console;
 mod control;
 pub(super) mod operator;
 mod overview;
-mod released;

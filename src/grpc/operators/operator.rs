@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::types::{Mode, TicketId};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::operator_service_server::OperatorService;
@@ -17,10 +16,10 @@ use crate::access::{Action, Permission};
 use crate::grpc::convert::admin_requests::operator_text;
 use crate::grpc::convert::{control_requests, requests, responses};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::{check_options, check_own_key};
+use crate::grpc::locks::calls::check_own_key;
 use crate::http_api::FromHttpApi;
 use crate::service::manual::{ChangedHold, HoldChange};
-use crate::status::{ApiError, Failure};
+use crate::status::ApiError;
 use crate::system::clock::ManualEnd;
 
 /// Implements `OperatorService` here, `ControlService` in `control`, and `ConsoleService` in `console`.
@@ -44,7 +43,7 @@ struct ManualRequest {
 impl OperatorApi {
     /// Checks that the caller may perform `action` on the key. Returns the operator name to record: `stated`, prefixed
     /// with the access token's identity unless the caller is an admin.
-    fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, Failure> {
+    fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, ApiError> {
         let key = requests::key(key, &self.admin.service.limits())?;
         self.authorize_prefix(request, action, &key, stated)
     }
@@ -56,7 +55,7 @@ impl OperatorApi {
         action: Action,
         prefix: &str,
         stated: &str,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, ApiError> {
         if self.is_from_admin(request) {
             return Ok(stated.to_owned());
         }
@@ -117,23 +116,20 @@ impl OperatorApi {
             self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
         let end = manual_end("duration", fields.duration.as_ref())?;
         let mode = control_requests::manual_mode(fields.permits, &service.limits())?;
-        let mut options = RequestOptions::default();
-        options.is_manual = true;
-        check_options(service, &options)?;
 
         let until = end.to_string();
         let details = json!({ "key": *key, "permits": fields.permits, "by": *by, "reason": *reason, "until": until });
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
-        let ticket = service.hold(Arc::clone(&key), mode, &by, &reason, end, options).await;
+        let ticket = service.hold(Arc::clone(&key), mode, &by, &reason, end).await;
         let ticket = ticket.map_err(|error| control_requests::manual_error(error, fields.permits));
         let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
 
         // If this read fails, the response is sent anyway, because the operator must learn that the request exists.
-        let state = service.read_key(&key, 0, None).await;
+        let view = service.read_key(&key, 0, None).await;
         Ok(v1::HoldResponse {
             ticket: ticket.0,
-            has_pool: state.as_ref().is_ok_and(|state| state.details().pool.is_some()),
-            is_held: state.is_ok_and(|state| state.view.holders.iter().any(|holder| holder.ticket == ticket)),
+            has_pool: view.as_ref().is_ok_and(|view| view.has_pool),
+            is_held: view.is_ok_and(|view| view.holders.iter().any(|holder| holder.ticket == ticket)),
             until: Some(responses::timestamp(end.unix_seconds)),
         })
     }
@@ -198,7 +194,7 @@ impl OperatorApi {
 }
 
 /// Validates the duration of a manual hold or a freeze, and returns when it ends if it begins now.
-pub(super) fn manual_end(field: &'static str, duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
+pub(super) fn manual_end(field: &'static str, duration: Option<&prost_types::Duration>) -> Result<ManualEnd, ApiError> {
     let range = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 60 * 60);
     requests::required_duration(field, duration, &range).map(ManualEnd::after)
 }
@@ -238,8 +234,7 @@ impl OperatorService for OperatorApi {
     }
 }
 
-/// Describes the changed hold if it belongs to another operator. `ForeignHold` has no string fields, because the
-/// released response types that contain it must remain `Copy`.
+/// Describes the changed hold if it belongs to another operator.
 fn foreign_hold(hold: &ChangedHold) -> Option<v1::ForeignHold> {
     let permits = match hold.mode {
         Mode::Permits { permits, .. } => permits,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::output::PendingRevoke;
+use ticketlock_core::output::{KeyView, PendingRevoke, Refused};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
 use ticketlock_core::types::{TicketId, Token};
@@ -18,7 +18,7 @@ use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, select_keys};
 use crate::grpc::locks::scope;
 use crate::service::prefix_set::PrefixSet;
-use crate::service::{Cycle, HistoryFilter, KeyState, Service};
+use crate::service::{Cycle, HistoryFilter, Service};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
 use crate::telemetry::Telemetry;
@@ -137,7 +137,7 @@ impl ReportSources<'_> {
         let shards = self.service.shards();
         // For each shard, the keys with a usual hold time, each with the duration above which a hold is unusual.
         let mut limits: HashMap<u32, Vec<_>> = HashMap::new();
-        let can_be_unusual = |key: &str| selected.contains(key) && !self.service.options().is_permanent(key);
+        let can_be_unusual = |key: &str| selected.contains(key) && !self.service.config().is_permanent(key);
         for (key, limit) in self.telemetry.statistics.limits(can_be_unusual) {
             limits.entry(shards.shard_of(&key)).or_default().push((key, limit));
         }
@@ -160,8 +160,8 @@ impl ReportSources<'_> {
     /// Returns the keys with the longest waits. Keys under `permanent-prefixes` come last, because the candidates in a
     /// leader election wait indefinitely and would crowd out all others.
     fn longest_waits<'a>(&self, waits: impl Iterator<Item = &'a TimedKey>) -> Vec<&'a Arc<str>> {
-        let options = self.service.options();
-        let (permanent, others): (Vec<_>, Vec<_>) = waits.partition(|(_, key)| options.is_permanent(key));
+        let config = self.service.config();
+        let (permanent, others): (Vec<_>, Vec<_>) = waits.partition(|(_, key)| config.is_permanent(key));
         [longest(others.into_iter()), longest(permanent.into_iter())].concat()
     }
 
@@ -202,7 +202,7 @@ impl ReportSources<'_> {
         let mut unfinished = UnfinishedJobs::default();
         for job in jobs {
             let Some(run) = job.events.first() else { continue };
-            if run.past.unix_seconds < since || self.service.options().is_permanent(&run.past.spec.key) {
+            if run.past.unix_seconds < since || self.service.config().is_permanent(&run.past.spec.key) {
                 continue;
             }
 
@@ -210,7 +210,7 @@ impl ReportSources<'_> {
                 unfinished
                     .failed
                     .extend(responses::full_history(job, usize::MAX).events);
-            } else if run.details.is_stopped {
+            } else if run.past.is_stopped {
                 unfinished
                     .stopped
                     .extend(responses::full_history(job, usize::MAX).events);
@@ -227,9 +227,9 @@ impl ReportSources<'_> {
     }
 
     pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ApiError> {
-        let state = self.service.read_key(key, 1, None).await?;
-        self.service.pace_reads(1 + state.view.holders.len()).await;
-        Ok(self.summary(&state))
+        let view = self.service.read_key(key, 1, None).await?;
+        self.service.pace_reads(1 + view.holders.len()).await;
+        Ok(self.summary(&view))
     }
 
     /// Reads the summaries of the first `ROWS_MAX` keys, omitting those that have since become free.
@@ -240,15 +240,13 @@ impl ReportSources<'_> {
         Ok(summaries)
     }
 
-    fn summary(&self, state: &KeyState) -> v1::KeySummary {
-        let view = &state.view;
-        let details = state.details();
+    fn summary(&self, view: &KeyView) -> v1::KeySummary {
         let usual = self.telemetry.statistics.read(&view.key, |past| past.usual).flatten();
-        let is_permanent = self.service.options().is_permanent(&view.key);
+        let is_permanent = self.service.config().is_permanent(&view.key);
         let is_unusual = match (view.holders.first(), usual) {
             _ if is_permanent => false,
             // A manual hold is never unusual, however long it lasts.
-            (Some(holder), Some(usual)) => !holder.spec.stored_options().is_manual && holder.held > usual.limit,
+            (Some(holder), Some(usual)) => !holder.spec.is_manual && holder.held > usual.limit,
             _ => false,
         };
 
@@ -258,15 +256,9 @@ impl ReportSources<'_> {
             .map(|holder| u64::from(responses::permits(holder.spec.mode)));
         v1::KeySummary {
             key: view.key.to_string(),
-            holder: view
-                .holders
-                .first()
-                .map(|first| responses::holder_with_details(first, details)),
+            holder: view.holders.first().map(responses::holder_with_job),
             holders_total: view.holders_total,
-            waiter: view
-                .waiters
-                .first()
-                .map(|first| responses::waiter_with_job(first, details)),
+            waiter: view.waiters.first().map(responses::waiter_with_job),
             waiters_total: view.waiters_total,
             permits_in_use: permits.sum(),
             capacity: view.capacity.unwrap_or_default(),
@@ -274,8 +266,8 @@ impl ReportSources<'_> {
             usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
             is_unusual,
             is_permanent,
-            freeze: details.freeze.as_ref().map(responses::freeze),
-            availability: responses::availability(details.availability).into(),
+            freeze: view.freeze.as_ref().map(responses::freeze),
+            availability: responses::availability(view.availability).into(),
         }
     }
 
@@ -285,12 +277,12 @@ impl ReportSources<'_> {
         let key = requests::key(key, &limits)?;
         check_key(self.service, &self.caller, Permission::Inspect, &key)?;
 
-        let (mut state, revokes) = tokio::try_join!(
+        let (mut view, revokes) = tokio::try_join!(
             biased;
             self.service.read_key(&key, TICKETS_MAX, None),
             self.service.pending_revokes(&key),
         )?;
-        let tickets = state.view.holders.len() + state.view.waiters.len();
+        let tickets = view.holders.len() + view.waiters.len();
         self.service.pace_reads(tickets).await;
 
         // Merge the history into the statistics. It also contains waits that ended without a grant, older runs, and
@@ -306,13 +298,13 @@ impl ReportSources<'_> {
         for event in history.iter().rev() {
             // Skip jobs that were refused immediately: they have no ticket, and never waited.
             if event.past.ticket != TicketId::default() {
-                self.telemetry.statistics.add(&event.past, event.details.clone());
+                self.telemetry.statistics.add(&event.past);
             }
         }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
 
-        let summary = self.summary(&state);
-        state.view.holders.truncate(TICKETS_MAX);
+        let summary = self.summary(&view);
+        view.holders.truncate(TICKETS_MAX);
         let mut report = v1::GetKeyReportResponse {
             viewer: Some(self.viewer(&key)),
             summary: Some(summary),
@@ -329,7 +321,7 @@ impl ReportSources<'_> {
         let bytes_left = limits
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES + report.encoded_len());
-        report.lock = Some(responses::key_state(&state, bytes_left));
+        report.lock = Some(responses::key_state(&view, bytes_left));
         Ok(report)
     }
 
@@ -417,15 +409,17 @@ fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
         owner: past.owner.to_string(),
         ticket: past.ticket.0,
         is_manual: past.is_manual,
-        stopped: past.details.is_stopped,
-        revoked: responses::revoked(&past.details),
+        stopped: past.is_stopped,
+        revoked: past.revoked.as_deref().map(responses::revoked),
         ..v1::PastSpan::default()
     };
     match past.end.reason {
         Some(EndReason::Lost(reason)) => span.lost = Some(responses::lost(Token::default(), &reason)),
         Some(EndReason::Refused(reason)) => {
-            let cause = past.details.cause.as_deref();
-            span.refused = Some(responses::refusal(reason, None, cause, &Caller::default()));
+            span.refused = Some(responses::refusal(
+                &Refused::because(reason, past.cause),
+                &Caller::default(),
+            ));
         }
         None => match kind {
             SpanKind::Hold => span.outcome = Some(responses::outcome(past.end.outcome)),

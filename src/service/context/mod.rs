@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use latest_requests::LatestRequests;
-use monitored_jobs::{MonitoredJob, MonitoredJobs};
+use monitored_jobs::MonitoredJobs;
 use observer::Observer;
 
 use ticketlock_core::Shard as Rules;
-use ticketlock_core::job::Run;
-use ticketlock_core::output::{Availability, KeyDetails, KeyView};
+use ticketlock_core::job::{MonitoredJob, Run};
+use ticketlock_core::output::{Availability, KeyView};
 use ticketlock_core::types::Time;
 
+use crate::config::ServerConfig;
 use crate::config::limits::Limits;
-use crate::config::{ServerConfig, ServerOptions};
 use crate::status::ApiError;
 use crate::store::Store;
 use crate::store::maintenance::Maintenance;
@@ -42,23 +42,10 @@ pub(in crate::service) struct Pause {
     pub(in crate::service) end: Time,
 }
 
-/// Everything that a read returns about one key. Only [`Context::read_key`] constructs it.
-pub(crate) struct KeyState {
-    pub view: KeyView,
-    pub monitoring: Option<Box<MonitoredJob>>,
-    details: KeyDetails,
-}
-
-impl KeyState {
-    pub(crate) fn details(&self) -> &KeyDetails {
-        &self.details
-    }
-}
-
 pub(in crate::service) struct Context {
     pub(in crate::service) store: Arc<dyn Store>,
     pub(in crate::service) config: Arc<ServerConfig>,
-    pub(in crate::service) options: ServerOptions,
+
     /// The current limits, which can change while the server runs.
     pub(in crate::service) limits: ArcSwap<Limits>,
     pub(in crate::service) clock: Clock,
@@ -111,7 +98,7 @@ impl Context {
     pub(in crate::service) fn new(
         store: Arc<dyn Store>,
         config: Arc<ServerConfig>,
-        options: ServerOptions,
+
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
@@ -129,11 +116,10 @@ impl Context {
             unsynced_lease_max: store.unsynced_lease_max(),
             pause: Mutex::new(pause),
             active_since: Mutex::new(active_since),
-            monitored_jobs: MonitoredJobs::new(&options, &*store),
+            monitored_jobs: MonitoredJobs::new(&config, &*store),
             store,
             limits: ArcSwap::from_pointee(config.limits.clone()),
             config,
-            options,
             clock,
             ids,
             observer,
@@ -173,7 +159,7 @@ impl Context {
         } else {
             return;
         };
-        if !self.options.is_permanent(&run.spec.key) {
+        if !self.config.is_permanent(&run.spec.key) {
             let mut last = last.lock();
             *last = run.unix_seconds.max(*last);
         }
@@ -187,16 +173,11 @@ impl Context {
         waiters_limit: usize,
         caller: Option<&str>,
         now: Time,
-    ) -> KeyState {
-        let view = rules.get(key, waiters_limit, caller, now);
-        let mut details = rules.details_of_view_at(&view, now);
-        details.availability = self.availability(key, details.availability);
-        let monitoring = self.monitored_job(rules, key).map(Box::new);
-        KeyState {
-            view,
-            monitoring,
-            details,
-        }
+    ) -> KeyView {
+        let mut view = rules.get(key, waiters_limit, caller, now);
+        view.availability = self.availability(key, view.availability);
+        view.jobs.monitoring = self.monitored_job(rules, key).map(Arc::new);
+        view
     }
 
     /// Returns the state of a monitored job, or `None` if the key is not monitored or its runs are in another

@@ -5,24 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::Shard as Rules;
+use ticketlock_core::job::MonitoredJob;
 
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::store::Store;
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
 /// Suits a daily job whose completion time varies by less than an hour.
 const SUCCESS_WITHIN_DEFAULT: Duration = Duration::from_secs(25 * 60 * 60);
-
-pub(crate) struct MonitoredJob {
-    pub key: Arc<str>,
-    pub success_within: Duration,
-    pub last_success: Option<u64>,
-    pub last_failure: Option<u64>,
-    /// The deadline for the job's next success.
-    pub due: u64,
-    pub is_overdue: bool,
-}
 
 /// The jobs listed in the `monitored-jobs` and `overdue-after` settings.
 pub(in crate::service) struct MonitoredJobs {
@@ -39,17 +30,17 @@ struct ListedJob {
 }
 
 impl MonitoredJobs {
-    pub(super) fn new(options: &ServerOptions, store: &dyn Store) -> Self {
+    pub(super) fn new(config: &ServerConfig, store: &dyn Store) -> Self {
         let jobs = Self {
             by_key: Mutex::default(),
         };
-        jobs.replace(options, store);
+        jobs.replace(config, store);
         jobs
     }
 
     /// Replaces the list of jobs. Keys that were already listed keep their timestamps, so a reload does not restart
     /// their deadlines.
-    pub(in crate::service) fn replace(&self, options: &ServerOptions, store: &dyn Store) {
+    pub(in crate::service) fn replace(&self, config: &ServerConfig, store: &dyn Store) {
         let new = ListedJob {
             added: unix_seconds(),
             ..ListedJob::default()
@@ -57,8 +48,8 @@ impl MonitoredJobs {
 
         let mut by_key = self.by_key.lock();
         let earlier = std::mem::take(&mut *by_key);
-        for key in options.monitored_jobs.iter().chain(options.overdue_after.keys()) {
-            let own_time = options.overdue_after.get(key).copied();
+        for key in config.monitored_jobs.iter().chain(config.overdue_after.keys()) {
+            let own_time = config.overdue_after.get(key).copied();
             let mut job = earlier.get(key.as_str()).copied().unwrap_or(new);
             job.success_within = own_time.unwrap_or(SUCCESS_WITHIN_DEFAULT);
             by_key.insert(key.as_str().into(), job);

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
+use ticketlock_core::output::KeyView;
 
 use super::DEFINITIONS_ASSURED;
+use crate::service::Service;
 use crate::service::shard::Priority;
-use crate::service::{KeyState, Service};
-use crate::status::{ApiError, Reason};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{rfc3339, unix_time};
 
 /// Bound: freezes per server, apart from each identity's guaranteed quota.
@@ -38,7 +39,7 @@ pub(crate) struct Thawed {
     pub keys: u64,
     /// The state of the first few of those keys before the thaw. For an exact scope, a key with waiters is listed even
     /// if it stays frozen.
-    pub queues: Vec<KeyState>,
+    pub queues: Vec<KeyView>,
 }
 
 /// Which existing freezes of the same scope a new freeze may replace.
@@ -75,12 +76,14 @@ impl Service {
         replacement: Replacement,
     ) -> Result<Frozen, ApiError> {
         let work = async {
-            let mut freeze = Freeze::default();
-            freeze.scope = scope.clone();
-            freeze.notice = notice;
-            freeze.duration = duration;
             let start = unix_time();
-            freeze.unix_time = start;
+            let freeze = Freeze {
+                scope: scope.clone(),
+                notice,
+                duration,
+                unix_time: start,
+                part_of: None,
+            };
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
 
             self.edit_freezes(|all| self.add_freeze(all, added, replacement))
@@ -166,7 +169,7 @@ impl Service {
             // A key that cannot be read must not prevent the thaw.
             let states = join_all(reads).await;
             let mut queues = Vec::from_iter(states.into_iter().flatten());
-            queues.retain(|state| state.view.waiters_total > 0);
+            queues.retain(|view| view.waiters_total > 0);
 
             let thawed = self.edit_freezes(|all| {
                 let ended = all.extract_if(.., |active| active.freeze.belongs_to(scope)).collect();
@@ -296,7 +299,7 @@ fn already_frozen(freeze: &Freeze) -> ApiError {
         rfc3339((freeze.unix_time + freeze.duration).as_secs()),
         freeze.notice.reason
     );
-    ApiError::new(Reason::AlreadyFrozen, message)
+    ApiError::new(ErrorReason::AlreadyFrozen, message)
 }
 
 fn would_shorten(freeze: &Freeze) -> ApiError {
@@ -307,7 +310,7 @@ fn would_shorten(freeze: &Freeze) -> ApiError {
         rfc3339((freeze.unix_time + freeze.duration).as_secs()),
         freeze.notice.reason
     );
-    ApiError::new(Reason::WouldShortenFreeze, message)
+    ApiError::new(ErrorReason::WouldShortenFreeze, message)
 }
 
 fn too_many_freezes() -> ApiError {
@@ -315,5 +318,5 @@ fn too_many_freezes() -> ApiError {
         "too many freezes: the limit is {FREEZES_MAX} in total, and you have used up your guaranteed quota of \
          {DEFINITIONS_ASSURED}; thaw some of your freezes, or replace them with one freeze of a common prefix"
     );
-    ApiError::new(Reason::TooManyDefinitions, message)
+    ApiError::new(ErrorReason::TooManyDefinitions, message)
 }

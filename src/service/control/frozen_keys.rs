@@ -66,7 +66,7 @@ fn find_keys(rules: &Rules, scope: &Scope) -> FrozenKeys {
     found.known = names.filter(|key| scope.contains(key)).cloned().collect();
 
     for key in in_use.iter().filter(|key| scope.contains(key.name())) {
-        if key.holders().any(|(spec, _)| !spec.is_manual()) {
+        if key.holders().any(|(spec, _)| !spec.is_manual) {
             found.held.insert(Arc::clone(key.name()));
         }
         for waiter in key.waiting_tickets().take(WAITERS_MAX) {

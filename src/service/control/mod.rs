@@ -17,7 +17,7 @@ use ticketlock_core::types::TicketId;
 use super::Service;
 use super::prefix_set::PrefixSet;
 use super::shard::Priority;
-use crate::status::{ApiError, Reason};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::unix_seconds;
 
 pub(crate) use freezes::{IfLonger, Replacement};
@@ -64,9 +64,8 @@ impl Service {
         skips_overtaken: bool,
     ) -> Result<Option<Promoted>, ApiError> {
         let shard = self.shards.for_key(key);
-        let promoted = shard.change_and_wait(|rules, now, steps| {
-            rules.promote_and_report(key, ticket, notice, skips_overtaken, now, steps)
-        });
+        let promoted =
+            shard.change_and_wait(|rules, now, steps| rules.promote(key, ticket, notice, skips_overtaken, now, steps));
         promoted.await
     }
 
@@ -153,7 +152,7 @@ impl Service {
                  and you would exceed your guaranteed quota of {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; \
                  remove or shrink some pools"
             );
-            return Err(ApiError::new(Reason::TooManyDefinitions, message));
+            return Err(ApiError::new(ErrorReason::TooManyDefinitions, message));
         }
         if self.store().is_full() {
             return Err(ApiError::StoreFull);
@@ -170,8 +169,8 @@ impl Service {
         self.check_definitions_present(&Scope::new(key, true))?;
         let view = self.read(key, Priority::Normal, |rules, now| {
             let mut view = rules.pool_view(key, is_wanted, POOL_WAITERS, now)?;
-            view.availability = self.shards.context.availability(key, view.availability);
-            if view.availability != Availability::Free {
+            view.key.availability = self.shards.context.availability(key, view.key.availability);
+            if view.key.availability != Availability::Free {
                 view.available = 0;
             }
             Some(view)

@@ -162,8 +162,7 @@ impl Service {
         }
 
         if !assignment.has_definitions {
-            // Definitions exist but the flag is unset, so a restore or an older server version has overwritten the
-            // assignment.
+            // Definitions exist but the flag is unset, so a restore has overwritten the assignment.
             return Ok(announce_definitions(partition).await?);
         }
         // Order: a keeper deletes its definitions only after the assignment changes. If the assignment is still the

@@ -44,15 +44,11 @@ impl Shard {
     /// Rejects a lock request if the server is shutting down, the key is being moved, or a limit is reached.
     /// `attach_only` requests and retries of requests that already have a ticket bypass the limits, and manual holds
     /// bypass `SHARD_BUSY`. All three are admitted with `Priority::High` instead.
-    pub(super) fn admit_lock(
-        &self,
-        state: &mut ShardState,
-        request: &LockRequest,
-        job: Option<&Job>,
-    ) -> Result<(), ApiError> {
+    pub(super) fn admit_lock(&self, state: &mut ShardState, request: &LockRequest) -> Result<(), ApiError> {
         let open = state.open()?;
         let limits = self.context.limits.load();
         let store = &self.context.store;
+        let job = request.options.job.as_deref();
         if self.context.is_draining() {
             return Err(ApiError::Draining);
         }
@@ -93,8 +89,8 @@ impl Shard {
             // A reconnecting client keeps its lock or queue position, unless the key belongs to another partition.
             partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), &spec.key))
         } else {
-            let is_overload = rejection.reason() == ErrorReason::ShardBusy.into();
-            request.attach_only || (is_overload && spec.is_manual())
+            let is_overload = rejection.reason() == ErrorReason::ShardBusy;
+            request.attach_only || (is_overload && spec.is_manual)
         };
         if is_admitted {
             self.admit(state, Priority::High)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::output::{Step, UnlockDetails};
+use ticketlock_core::output::Step;
 use ticketlock_core::record::{Change, Extra};
 use ticketlock_core::types::{StreamId, Time};
 
@@ -60,8 +60,6 @@ pub(super) struct QueuedStep {
     pub(super) arrived: Time,
     /// `None` for a read, which produces no step in the state machine.
     pub(super) reply: Option<Reply>,
-    /// Additional reply details if the step is an unlock.
-    pub(super) unlock: UnlockDetails,
     pub(super) changes: usize,
     /// The result of [`Step::needs_sync`].
     pub(super) needs_sync: bool,

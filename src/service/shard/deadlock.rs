@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use ticketlock_core::command::Command;
+use ticketlock_core::command::{Command, Removal};
 use ticketlock_core::deadlock::WaitGraph;
-use ticketlock_core::output::Obstacle;
-use ticketlock_core::types::RefusedReason;
 
 use super::Shards;
 
@@ -29,8 +27,7 @@ impl Shards {
             let command = Command::CancelTicket {
                 key: Arc::clone(&latest.key),
                 ticket: latest.ticket,
-                reason: RefusedReason::Deadlock,
-                by: Obstacle::Deadlock(cycle.into()),
+                by: Removal::Deadlock(cycle.into()),
             };
             self.for_key(&latest.key).call(command, |_| {});
         }

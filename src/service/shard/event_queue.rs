@@ -7,36 +7,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ticketlock_core::cause::Cause;
 use ticketlock_core::command::UnlockReply;
-use ticketlock_core::output::{EffectDetails, Event, KeyView, UnlockDetails};
+use ticketlock_core::output::{Event, KeyView};
 use ticketlock_core::types::{Mode, TicketId};
 
-use crate::service::context::KeyState;
 use crate::status::{ApiError, ErrorReason};
 use crate::sync::{AtomicU64, AtomicUsize, Mutex, Ordering};
 
-/// A ticket event, with any details that the state machine attached.
-pub(crate) struct TicketEvent {
-    pub ticket: TicketId,
-    pub event: Event,
-    /// Boxed because most events have no details.
-    pub details: Option<Box<EffectDetails>>,
-}
-
-impl TicketEvent {
-    /// Returns why the request was rejected, if the state machine reported a cause.
-    pub(crate) fn cause(&self) -> Option<&Cause> {
-        self.details.as_ref()?.cause.as_deref()
-    }
-}
-
 /// A lock event, or the reply to one of a session's calls.
-pub(crate) enum StreamItem {
+#[derive(Debug)]
+pub enum StreamItem {
     Lock {
         shard: u32,
         mode: Mode,
-        update: TicketEvent,
+        ticket: TicketId,
+        event: Event,
         /// The number of the client message from which the client measures the lease (T2). This is normally the latest
         /// message that the server had received when it sent the event; see `Subscriber::send` for the exceptions.
         as_of: u64,
@@ -45,14 +30,14 @@ pub(crate) enum StreamItem {
     Refused(ApiError),
     /// The server ended the lock's stream with this error.
     Ended(ApiError),
-    Unlock(Result<(UnlockReply, UnlockDetails), ApiError>),
+    Unlock(Result<UnlockReply, ApiError>),
     Renew {
         /// The number of the client message from which the client measures the lease.
         as_of: u64,
         /// `None` if the lock is not held.
         lease: Result<Option<Duration>, ApiError>,
     },
-    Get(Result<Box<(KeyState, Reservation)>, ApiError>),
+    Get(Result<Box<(KeyView, Reservation)>, ApiError>),
     List {
         page_size: usize,
         /// Contains `page_size + 1` keys if there is a next page.
@@ -126,15 +111,16 @@ impl UnreadItems {
     /// Returns the item at `position` if `new` may overwrite it: it must still be unread, and be the same kind of event
     /// for the same lock.
     #[inline]
-    fn replaceable(&mut self, position: ItemPosition, call: u64, new: &TicketEvent) -> Option<&mut StreamItem> {
+    fn replaceable(&mut self, position: ItemPosition, call: u64, new: (TicketId, &Event)) -> Option<&mut StreamItem> {
         if position.round != self.round {
             return None;
         }
         let (old_call, old_item) = self.items.get_mut(position.index as usize)?;
-        let StreamItem::Lock { update: old, .. } = &*old_item else {
+        let StreamItem::Lock { ticket, event, .. } = &*old_item else {
             return None;
         };
-        if *old_call != call || old.ticket != new.ticket || discriminant(&old.event) != discriminant(&new.event) {
+        let (new_ticket, new_event) = new;
+        if *old_call != call || *ticket != new_ticket || discriminant(event) != discriminant(new_event) {
             return None;
         }
         Some(old_item)
@@ -188,13 +174,13 @@ impl EventQueue {
     /// still unread.
     #[inline]
     pub(super) fn push_event(self: &Arc<Self>, call: u64, latest: &mut LatestEvents, item: StreamItem) {
-        let StreamItem::Lock { update, .. } = &item else {
+        let StreamItem::Lock { ticket, event, .. } = &item else {
             return;
         };
 
-        let position = latest.position_of(&update.event);
+        let position = latest.position_of(event);
         let mut unread = self.unread.lock();
-        if let Some(stale) = unread.replaceable(*position, call, update) {
+        if let Some(stale) = unread.replaceable(*position, call, (*ticket, event)) {
             *stale = item;
         } else {
             *position = ItemPosition {

@@ -43,10 +43,8 @@ mod watcher_index;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use ticketlock_core::cause::Cause;
-use ticketlock_core::command::{Command, LockRequest, Reply, TryReply};
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{EffectDetails, PendingRevoke, Step, UnlockDetails};
+use ticketlock_core::command::{Command, LockRequest, Reply};
+use ticketlock_core::output::{PendingRevoke, Step};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
@@ -61,16 +59,14 @@ use subscriber::Subscriber;
 
 pub(super) use admission::Priority;
 pub(super) use commit_queue::AfterCommit;
-pub use event_queue::HeartbeatResult;
-pub(super) use event_queue::{EventQueue, PendingHeartbeat, Reservation};
-pub(crate) use event_queue::{StreamItem, TicketEvent};
+pub(super) use event_queue::{EventQueue, PendingHeartbeat};
+pub use event_queue::{HeartbeatResult, StreamItem};
 pub(crate) use explain::WaitChain;
 pub(in crate::service) use explain::{deadlocks, explain, oldest_deadlock};
 pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
 pub(super) use subscriber::is_last;
 pub(crate) use wait_graph::Cycle;
-pub(crate) use watcher::DetailedWatchEvent;
 pub(super) use watcher::{SNAPSHOT_PAGE_KEYS, Watcher, WatcherPoll};
 pub use watcher::{WatchEvent, WatchKind};
 
@@ -83,19 +79,6 @@ pub(super) const DETACHES_AT_ONCE: usize = 64;
 pub(super) struct LockAddress {
     pub(super) shard: u32,
     pub(super) stream: StreamId,
-}
-
-/// The reply to a `TryLock` request, with any details that the state machine attached.
-pub(crate) struct Tried {
-    pub reply: TryReply,
-    pub details: Option<EffectDetails>,
-}
-
-impl Tried {
-    /// Returns why the request was rejected, if the state machine reported a cause.
-    pub(crate) fn cause(&self) -> Option<&Cause> {
-        self.details.as_ref()?.cause.as_deref()
-    }
 }
 
 pub(super) struct Shards {
@@ -137,20 +120,18 @@ impl Shard {
     /// the shard's mutex held, so it must not call back into the shard.
     pub(super) fn call(
         self: &Arc<Self>,
-        command: impl Into<WithOptions<Command>>,
+        command: Command,
         reply: impl FnOnce(Result<Reply, ApiError>) + Send + 'static,
     ) {
         let then = AfterCommit::reply(|result| reply(result.map(|(value, _position)| value)));
-        self.execute(command.into(), then);
+        self.execute(command, then);
     }
 
     /// Executes a client command, unless admission control rejects it. `then` receives the reply or the error.
-    pub(super) fn execute(self: &Arc<Self>, command: WithOptions<Command>, then: AfterCommit) {
+    pub(super) fn execute(self: &Arc<Self>, command: Command, then: AfterCommit) {
         let mut state = self.state.lock();
-        let admitted = match &command.request {
-            Command::Lock(request) | Command::TryLock(request) => {
-                self.admit_lock(&mut state, request, command.options.job.as_deref())
-            }
+        let admitted = match &command {
+            Command::Lock(request) | Command::TryLock(request) => self.admit_lock(&mut state, request),
             _ => self.admit(&mut state, Priority::High),
         };
         if let Err(error) = admitted {
@@ -161,10 +142,7 @@ impl Shard {
     }
 
     /// Like [`call`](Self::call), but awaits the reply. Dropping the future does not cancel the command.
-    pub(super) async fn call_and_wait(
-        self: &Arc<Self>,
-        command: impl Into<WithOptions<Command>>,
-    ) -> Result<Reply, ApiError> {
+    pub(super) async fn call_and_wait(self: &Arc<Self>, command: Command) -> Result<Reply, ApiError> {
         let (sender, reply) = oneshot::channel();
         self.call(command, |result| drop(sender.send(result)));
         reply.await.unwrap_or(Err(ApiError::StoreUnavailable))
@@ -176,25 +154,6 @@ impl Shard {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
     ) -> Result<T, ApiError> {
-        self.admit_and_change(|state| self.admit(state, Priority::High), change)
-            .await
-    }
-
-    /// Grants the lock immediately or rejects the request, without queueing it.
-    pub(super) async fn try_lock(self: &Arc<Self>, request: &WithOptions<LockRequest>) -> Result<Tried, ApiError> {
-        let admit = |state: &mut ShardState| self.admit_lock(state, request, request.options.job.as_deref());
-        let tried = self.admit_and_change(admit, |rules, now, steps| rules.try_with_details(request, now, steps));
-        let (reply, details) = tried.await?.map_err(ApiError::Refused)?;
-        Ok(Tried { reply, details })
-    }
-
-    /// Runs `change`, which must append one step, if `admit` accepts the call. Returns the result of `change` once the
-    /// step is committed.
-    async fn admit_and_change<T>(
-        self: &Arc<Self>,
-        admit: impl FnOnce(&mut ShardState) -> Result<(), ApiError>,
-        change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
-    ) -> Result<T, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;
         let run = |rules: &mut Rules, now, steps: &mut Step| {
@@ -203,7 +162,7 @@ impl Shard {
         };
         {
             let mut state = self.state.lock();
-            admit(&mut state)?;
+            self.admit(&mut state, Priority::High)?;
             self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
             self.advance(state);
         }
@@ -216,35 +175,29 @@ impl Shard {
     /// [`detach`](Self::detach).
     ///
     /// Returns true if this step created a ticket and granted it immediately. The commit can still fail.
-    pub(super) fn request_lock(
-        self: &Arc<Self>,
-        request: &WithOptions<LockRequest>,
-        queue: &Arc<EventQueue>,
-        call: u64,
-    ) -> bool {
+    pub(super) fn request_lock(self: &Arc<Self>, request: LockRequest, queue: &Arc<EventQueue>, call: u64) -> bool {
         let Some(stream) = request.stream else { return false };
-        let mut subscriber = Box::new(Subscriber::new(stream, request, queue, call));
+        let mut subscriber = Box::new(Subscriber::new(stream, &request, queue, call));
         let mut state = self.state.lock();
         let then = AfterCommit::ReportRejection(Arc::clone(queue), call);
-        if let Err(error) = self.admit_lock(&mut state, request, request.options.job.as_deref()) {
+        if let Err(error) = self.admit_lock(&mut state, &request) {
             then.fail(error);
             return false;
         }
 
+        let detects_deadlock = request.detect_deadlock;
         let mut is_new_grant = false;
         let lock = |rules: &mut Rules, now, steps: &mut Step| {
             let last_number = rules.last_number();
-            let reply = rules.lock_with_options(request, now, steps);
+            let reply = rules.apply(Command::Lock(request), now, steps);
             let is_new = matches!(&reply, Reply::Lock(Ok(Some(ticket))) if ticket.0 > last_number);
             is_new_grant = is_new && steps.granted_streams().any(|granted| granted == stream.id);
             reply
         };
         if let Some(&Reply::Lock(Ok(ticket))) = self.add_step(&mut state, lock, then) {
             subscriber.ticket = ticket;
-            if request.detect_deadlock
-                && let Some(ticket) = ticket
-            {
-                subscriber.latest_request = Some(self.context.latest_requests.add(&request.spec, ticket));
+            if detects_deadlock && let Some(ticket) = ticket {
+                subscriber.latest_request = Some(self.context.latest_requests.add(&subscriber.spec, ticket));
             }
             state.subscribers.insert(stream.id, subscriber);
             self.record_grants(&mut state, |granted| *granted == stream.id);
@@ -342,7 +295,7 @@ impl Shard {
         open.queue.steps.push_back(QueuedStep {
             arrived: now,
             reply: None,
-            unlock: UnlockDetails::default(),
+
             changes: 0,
             needs_sync: false,
             then,
@@ -356,14 +309,10 @@ impl Shard {
     fn apply<'a>(
         self: &Arc<Self>,
         state: &'a mut ShardState,
-        command: WithOptions<Command>,
+        command: Command,
         then: AfterCommit,
     ) -> Option<&'a Reply> {
-        self.add_step(
-            state,
-            |rules, now, steps| rules.apply_with_options(command, now, steps),
-            then,
-        )
+        self.add_step(state, |rules, now, steps| rules.apply(command, now, steps), then)
     }
 
     /// Like [`apply`](Self::apply), but takes a closure that calls the state machine instead of a command.
@@ -397,7 +346,7 @@ impl Shard {
                 queue.steps.push_back(QueuedStep {
                     arrived: now,
                     reply,
-                    unlock: queue.output.unlock_details(),
+
                     changes,
                     needs_sync,
                     then,

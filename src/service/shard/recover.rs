@@ -113,7 +113,7 @@ impl Shard {
             rules.set_age(ticket, age);
         }
         let shards = self.context.config.shards.get() as usize;
-        let mut run_limits = self.context.options.runs.for_one_of(shards);
+        let mut run_limits = self.context.config.runs.for_one_of(shards);
         run_limits.has_identities = self.context.config.access.is_some();
         rules.set_run_limits(run_limits);
         let earlier = std::mem::take(&mut state.earlier_extras);

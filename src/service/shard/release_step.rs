@@ -4,13 +4,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::output::{Effect, EffectDetails, Event};
+use ticketlock_core::job::Run;
+use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::types::RefusedReason;
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
-use super::event_queue::{StreamItem, TicketEvent};
+use super::event_queue::StreamItem;
 use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
-use crate::service::context::observer::EndDetails;
 use crate::status::ApiError;
 
 impl Shard {
@@ -28,11 +28,7 @@ impl Shard {
 
         for _ in 0..count {
             let Some(QueuedStep {
-                arrived,
-                reply,
-                unlock,
-                then,
-                ..
+                arrived, reply, then, ..
             }) = queue.steps.pop_front()
             else {
                 break;
@@ -48,19 +44,19 @@ impl Shard {
                 }
             }
 
-            let send = |effect, details: Option<&EffectDetails>| match effect {
+            let send = |effect| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let Some(subscriber) = subscribers.get_mut(&stream) else {
                         return;
                     };
-                    if let Event::Refused { reason, .. } = &event
-                        && *reason == RefusedReason::WouldWait
+                    if let Event::Refused(refused) = &event
+                        && refused.reason == RefusedReason::WouldWait
                     {
-                        let cause = details.and_then(|details| details.cause.as_deref());
-                        self.context.observer.would_wait(&subscriber.spec.key, cause);
+                        self.context
+                            .observer
+                            .would_wait(&subscriber.spec.key, refused.cause.as_deref());
                     }
-                    let details = details.map(|details| Box::new(details.clone()));
-                    let is_last = subscriber.send(self.number, TicketEvent { ticket, event, details });
+                    let is_last = subscriber.send(self.number, ticket, event);
                     if is_last {
                         subscribers.remove(&stream);
                         self.notify_stream_ended();
@@ -68,21 +64,19 @@ impl Shard {
                 }
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
-                    self.context
-                        .observer
-                        .key_changed_at(self.number, key_event, details, arrived);
-                    if let Some(details) = details {
-                        self.observe_runs(details);
+                    self.context.observer.key_changed(self.number, key_event, arrived);
+                    if let Some(finished) = &key_event.finished {
+                        self.observe_run(&finished.run);
                     }
                     if !watchers.is_empty() {
                         for watcher in watchers.watching(&key_event.spec.key) {
-                            watcher.key_changed(self.number, *position, key_event, EndDetails::of(details));
+                            watcher.key_changed(self.number, *position, key_event);
                         }
                     }
                 }
             };
 
-            let release = || rules.release_with_details(&mut queue.output, || self.context.clock.now(), send);
+            let release = || rules.release(&mut queue.output, || self.context.clock.now(), send);
             // A read has no step in the state machine, so it has no events to send.
             if reply.is_some()
                 && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
@@ -97,7 +91,7 @@ impl Shard {
                     then.fail(ApiError::Refused(refusal))
                 }
                 (AfterCommit::ReportUnlock(client, call), Some(Reply::Unlock(Ok(reply)))) => {
-                    client.push_reply(call, StreamItem::Unlock(Ok((reply, unlock))))
+                    client.push_reply(call, StreamItem::Unlock(Ok(reply)))
                 }
                 (AfterCommit::RemoveSubscriber(stream), _) => {
                     subscribers.remove(&stream);
@@ -113,17 +107,10 @@ impl Shard {
         }
     }
 
-    /// Reports a finished run to the observer, as well as any keys whose runs were evicted to make room for it.
-    fn observe_runs(&self, details: &EffectDetails) {
-        let observer = &self.context.observer;
-        if let Some(run) = &details.run
-            && !self.context.options.is_permanent(&run.spec.key)
-        {
+    fn observe_run(&self, run: &Run) {
+        if !self.context.config.is_permanent(&run.spec.key) {
             self.context.note_run(run);
-            observer.run_ended(run);
-        }
-        for key in details.forgotten_keys.iter() {
-            observer.key_forgotten(key);
+            self.context.observer.run_ended(run);
         }
     }
 }

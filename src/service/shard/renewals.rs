@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, Renew, Reply};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Step;
 use ticketlock_core::types::{StreamId, Time};
 
@@ -25,12 +24,12 @@ impl Shard {
     /// Renews a lease. `reply` is called as in [`call`](Self::call), but possibly before earlier steps are released.
     pub(in crate::service) fn renew(
         self: &Arc<Self>,
-        renew: WithOptions<Renew>,
+        renew: Renew,
         reply: impl FnOnce(Result<Reply, ApiError>) + Send + 'static,
     ) {
         // These cases need a commit: to verify that no other server has taken over (J1), or to persist the detach.
-        if self.context.is_shared || renew.options.detaches {
-            return self.call(renew.map(Command::Renew), reply);
+        if self.context.is_shared || renew.detaches {
+            return self.call(Command::Renew(renew), reply);
         }
 
         let mut state = self.state.lock();
@@ -42,7 +41,7 @@ impl Shard {
             reply(Err(error));
         } else {
             let then = AfterCommit::reply(|result| reply(result.map(|(value, _position)| value)));
-            self.apply(&mut state, renew.map(Command::Renew), then);
+            self.apply(&mut state, Command::Renew(renew), then);
         }
         self.advance(state);
     }
@@ -78,6 +77,7 @@ impl Shard {
                 owner: Arc::clone(&spec.owner),
                 token: hold.token,
                 ttl: None,
+                detaches: false,
             };
 
             if !self.context.is_shared
@@ -104,7 +104,7 @@ impl Shard {
             Ok((Reply::Heartbeat(leases), _)) => waiting.report(&leases),
             _ => waiting.report(&[]),
         });
-        self.apply(&mut state, Command::Heartbeat(renewals).into(), then);
+        self.apply(&mut state, Command::Heartbeat(renewals), then);
         self.advance(state);
         if !self.context.is_shared && unreleased.strong_count() > 0 {
             self.limit_wait(unreleased);

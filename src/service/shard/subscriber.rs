@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reattach};
-use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::Event;
 use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Stream, TicketId, Token};
 
-use super::event_queue::{EventQueue, LatestEvents, StreamItem, TicketEvent};
+use super::event_queue::{EventQueue, LatestEvents, StreamItem};
 use crate::service::context::latest_requests::LatestRequestGuard;
 use crate::status::ApiError;
 
@@ -16,7 +16,7 @@ pub(super) struct Subscriber {
     stream: Stream,
     pub(super) spec: Arc<LockSpec>,
     events: EventOptions,
-    options: RequestOptions,
+    options: LockOptions,
     queue: Arc<EventQueue>,
     /// The ID of the client call that requested the lock. Every item that this subscriber pushes is tagged with it.
     call: u64,
@@ -47,7 +47,7 @@ pub(super) struct SentHold {
 
 impl Subscriber {
     #[inline]
-    pub(super) fn new(stream: Stream, request: &WithOptions<LockRequest>, queue: &Arc<EventQueue>, call: u64) -> Self {
+    pub(super) fn new(stream: Stream, request: &LockRequest, queue: &Arc<EventQueue>, call: u64) -> Self {
         Self {
             stream,
             spec: Arc::clone(&request.spec),
@@ -68,10 +68,10 @@ impl Subscriber {
 
     /// Sends an event to the client. Returns true if it is the last one of the stream.
     #[inline]
-    pub(super) fn send(&mut self, shard: u32, update: TicketEvent) -> bool {
+    pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event) -> bool {
         self.is_committed = true;
         let mut as_of = None;
-        match &update.event {
+        match &event {
             Event::Granted(granted) => {
                 self.hold = Some(SentHold {
                     token: granted.token,
@@ -90,11 +90,12 @@ impl Subscriber {
             Event::Queued(_) => self.hold = None,
             _ => {}
         }
-        let is_last = is_last(&update.event);
+        let is_last = is_last(&event);
         let item = StreamItem::Lock {
             shard,
             mode: self.spec.mode,
-            update,
+            ticket,
+            event,
             as_of: as_of.unwrap_or_else(|| self.queue.as_of()),
         };
         self.queue.push_event(self.call, &mut self.latest, item);
@@ -162,25 +163,24 @@ impl Subscriber {
     }
 
     /// Returns the command that reattaches the stream to its ticket after a recovery.
-    pub(super) fn reattach(&self, ticket: TicketId) -> WithOptions<Command> {
-        let mut command = WithOptions::from(Command::Reattach(Reattach {
+    pub(super) fn reattach(&self, ticket: TicketId) -> Command {
+        Command::Reattach(Reattach {
             ticket,
             request_id: self.spec.request_id,
             stream: self.stream,
             events: self.events,
-        }));
-        command.options = self.options.clone();
-        command
+            options: self.options.clone(),
+        })
     }
 
     /// Returns the command that tells the state machine that the stream has ended.
-    pub(super) fn detach(&self, ticket: TicketId, cause: DetachCause) -> WithOptions<Command> {
-        WithOptions::from(Command::Detach {
+    pub(super) fn detach(&self, ticket: TicketId, cause: DetachCause) -> Command {
+        Command::Detach {
             key: Arc::clone(&self.spec.key),
             ticket,
             stream: self.stream.id,
             cause,
-        })
+        }
     }
 }
 
@@ -188,6 +188,6 @@ impl Subscriber {
 pub(in crate::service) fn is_last(event: &Event) -> bool {
     matches!(
         event,
-        Event::Lost { .. } | Event::Refused { .. } | Event::Unlocked | Event::Superseded
+        Event::Lost { .. } | Event::Refused(_) | Event::Unlocked | Event::Superseded
     )
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::command::Command;
 use ticketlock_core::types::Time;
 
 use super::commit_queue::AfterCommit;
@@ -69,13 +70,9 @@ impl Shard {
         TimerAction::Continue
     }
 
-    /// Queues a step that has no command and only fires the timers that are due.
+    /// Queues a step that only fires the timers that are due.
     pub(super) fn add_timer_step(self: &Arc<Self>, state: &mut ShardState) {
-        self.add_step(
-            state,
-            |rules, now, steps| rules.apply_into(None, now, steps),
-            AfterCommit::Nothing,
-        );
+        self.apply(state, Command::FireTimers, AfterCommit::Nothing);
     }
 
     /// Wakes the timer task if the next deadline is now earlier than the one that it is sleeping until.

@@ -14,7 +14,7 @@ use ticketlock_core::options::EnclosingLocks;
 use ticketlock_core::shard::scan::{KeyRef, TicketRef};
 use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
 
-use crate::config::ServerOptions;
+use crate::config::ServerConfig;
 use crate::config::limits::ENCLOSING_KEYS_MAX;
 
 /// Bound: the depth of a wait chain, in keys.
@@ -73,7 +73,7 @@ impl KeyTickets {
     /// deadlock starts at the tail.
     pub(super) fn read(
         rules: &Rules,
-        options: &ServerOptions,
+        config: &ServerConfig,
         key: KeyRef<'_>,
         tickets_max: usize,
         counts: impl Fn(&TicketRef<'_>) -> bool,
@@ -107,7 +107,7 @@ impl KeyTickets {
             waiters: waiters.collect(),
             held_since: key.holders().next().map(|(_, since)| since).unwrap_or_default(),
             has_other_way_to_unblock,
-            is_permanent: options.is_permanent(key.name()),
+            is_permanent: config.is_permanent(key.name()),
         }
     }
 

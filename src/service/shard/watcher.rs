@@ -14,7 +14,6 @@ use std::task::{Context, Waker};
 
 use ticketlock_core::output::{KeyEvent, KeyView};
 
-use crate::service::context::observer::EndDetails;
 use crate::status::ApiError;
 use crate::sync::Mutex;
 
@@ -51,12 +50,6 @@ pub enum WatchKind {
     Resync,
 }
 
-/// A watch event, with details about the hold or wait that it ends, if any.
-pub(crate) struct DetailedWatchEvent {
-    pub event: WatchEvent,
-    pub details: EndDetails,
-}
-
 /// A watch's unread events, and the progress of its per-shard snapshots.
 pub(in crate::service) struct Watcher {
     pub(super) id: u64,
@@ -68,7 +61,7 @@ pub(in crate::service) struct Watcher {
 }
 
 struct WatcherState {
-    buffer: VecDeque<DetailedWatchEvent>,
+    buffer: VecDeque<WatchEvent>,
     waker: Option<Waker>,
     /// Snapshot progress, indexed by shard number.
     shards: Vec<ShardProgress>,
@@ -104,7 +97,7 @@ enum SnapshotStage {
 
 pub(in crate::service) enum WatcherPoll {
     /// The next event, or `None` after the last one.
-    Item(Option<Result<DetailedWatchEvent, ApiError>>),
+    Item(Option<Result<WatchEvent, ApiError>>),
     /// Request the next page of a snapshot from this shard, and pass it to [`Watcher::add_page`].
     RequestPage {
         shard: u32,
@@ -135,13 +128,7 @@ impl Watcher {
     }
 
     /// Buffers a change to a watched key.
-    pub(in crate::service) fn key_changed(
-        &self,
-        shard: u32,
-        position: HistoryPosition,
-        key_event: &KeyEvent,
-        details: EndDetails,
-    ) {
+    pub(in crate::service) fn key_changed(&self, shard: u32, position: HistoryPosition, key_event: &KeyEvent) {
         let mut state = self.state.lock();
         let is_full = state.buffer.len() >= self.events_max;
         let Some(progress) = state.progress(shard) else { return };
@@ -150,11 +137,11 @@ impl Watcher {
             // Bound: events in the buffer. On overflow, drop this shard's buffered events and send a new snapshot
             // instead.
             SnapshotStage::Reading(_) | SnapshotStage::Complete if is_full => {
-                state.buffer.retain(|buffered| buffered.event.shard != shard);
+                state.buffer.retain(|buffered| buffered.shard != shard);
                 state.start_snapshot(shard);
             }
             SnapshotStage::Reading(_) | SnapshotStage::Complete => {
-                state.push_detailed(shard, position, WatchKind::Changed(key_event.clone()), details)
+                state.push(shard, position, WatchKind::Changed(key_event.clone()))
             }
         }
         state.wake();
@@ -276,17 +263,13 @@ impl WatcherState {
     }
 
     fn push(&mut self, shard: u32, position: HistoryPosition, kind: WatchKind) {
-        self.push_detailed(shard, position, kind, EndDetails::default());
-    }
-
-    fn push_detailed(&mut self, shard: u32, position: HistoryPosition, kind: WatchKind, details: EndDetails) {
         let event = WatchEvent {
             shard,
             epoch: position.epoch,
             revision: position.revision,
             kind,
         };
-        self.buffer.push_back(DetailedWatchEvent { event, details });
+        self.buffer.push_back(event);
     }
 
     fn wake(&mut self) {
@@ -324,8 +307,9 @@ mod tests {
             ticket: TicketId(1),
             token: None,
             waiters: 1,
+            finished: None,
         };
-        watcher.key_changed(0, HistoryPosition::default(), &key_event, EndDetails::default());
+        watcher.key_changed(0, HistoryPosition::default(), &key_event);
         watcher.add_page(0, old, HistoryPosition::default(), &[]);
         assert!(next_page(&watcher).is_some_and(|number| number > old));
     }

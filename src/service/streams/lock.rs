@@ -2,23 +2,30 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_core::Stream;
 use ticketlock_core::command::LockRequest;
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::types::StreamKind;
+use ticketlock_core::output::Event;
+use ticketlock_core::types::{StreamKind, TicketId};
 
 use super::{DetachProbe, Session, Sessions};
-use crate::service::shard::{StreamItem, TicketEvent, is_last};
+use crate::service::shard::{StreamItem, is_last};
 use crate::status::ApiError;
 
 /// The ID of the session's only call.
 const CALL: u64 = 1;
 
-pub(crate) enum LockUpdate {
-    Event(TicketEvent),
+/// An item of a [`LockStream`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum LockUpdate {
+    Event {
+        ticket: TicketId,
+        event: Event,
+    },
     /// The server is shutting down, and will end the stream after this duration.
     Draining(Duration),
 }
@@ -39,11 +46,11 @@ impl LockStream {
     /// committed.
     pub(in crate::service) async fn open(
         sessions: &Arc<Sessions>,
-        request: WithOptions<LockRequest>,
+        request: LockRequest,
         probe: DetachProbe,
     ) -> Result<Self, ApiError> {
         let mut session = Session::open(sessions, probe);
-        session.lock_with_kind(StreamKind::Plain, CALL, request);
+        session.lock(StreamKind::Plain, CALL, request);
         let mut stream = Self {
             session,
             unread: VecDeque::new(),
@@ -66,27 +73,13 @@ impl LockStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns the next item, or `None` after the last one.
-    pub(crate) fn poll_update(&mut self, context: &Context<'_>) -> Poll<Option<Result<LockUpdate, ApiError>>> {
-        loop {
-            if let Some(item) = self.unread.pop_front() {
-                return Poll::Ready(Some(item));
-            }
-            if self.has_ended {
-                return Poll::Ready(None);
-            }
-            let result = ready!(self.session.poll_unread(context, &mut self.items));
-            self.take_items(result);
-        }
-    }
-
     /// Moves the session's items from `items` to `unread`. If `result` is an error, which ends the session, appends it
     /// after them.
     fn take_items(&mut self, result: Result<(), ApiError>) {
         let mut items = std::mem::take(&mut self.items);
         for (_call, item) in items.drain(..) {
             match item {
-                StreamItem::Lock { update, .. } => self.add_unread(Ok(LockUpdate::Event(update))),
+                StreamItem::Lock { ticket, event, .. } => self.add_unread(Ok(LockUpdate::Event { ticket, event })),
                 StreamItem::Draining(left) => self.add_unread(Ok(LockUpdate::Draining(left))),
                 StreamItem::Refused(error) | StreamItem::Ended(error) => self.add_unread(Err(error)),
                 _ => {}
@@ -104,10 +97,28 @@ impl LockStream {
             return;
         }
         self.has_ended = match &item {
-            Ok(LockUpdate::Event(update)) => is_last(&update.event),
+            Ok(LockUpdate::Event { event, .. }) => is_last(event),
             Ok(LockUpdate::Draining(_)) => false,
             Err(_) => true,
         };
         self.unread.push_back(item);
+    }
+}
+
+impl Stream for LockStream {
+    type Item = Result<LockUpdate, ApiError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            if let Some(item) = this.unread.pop_front() {
+                return Poll::Ready(Some(item));
+            }
+            if this.has_ended {
+                return Poll::Ready(None);
+            }
+            let result = ready!(this.session.poll_unread(context, &mut this.items));
+            this.take_items(result);
+        }
     }
 }

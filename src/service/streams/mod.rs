@@ -15,8 +15,7 @@ use ticketlock_core::types::DetachCause;
 use super::shard::{EventQueue, Shards};
 use crate::sync::DashMap;
 
-pub use lock::LockStream;
-pub(crate) use lock::LockUpdate;
+pub use lock::{LockStream, LockUpdate};
 pub use session::Session;
 pub use watch::WatchStream;
 

@@ -10,7 +10,6 @@ use std::task::{Context, Poll};
 
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::Event;
 use ticketlock_core::types::{Stream, StreamId, StreamKind};
 
@@ -130,7 +129,7 @@ impl Session {
     }
 
     /// Returns true if the unsent replies to earlier reads leave no room for another read.
-    pub(crate) fn is_full_of_reads(&self) -> bool {
+    pub fn is_full_of_reads(&self) -> bool {
         self.queue.read_budget_used() >= READ_BUDGET
     }
 
@@ -142,7 +141,7 @@ impl Session {
 
     /// Requests a lock, or attaches to an earlier request with the same request ID. All of the lock's events are tagged
     /// with `call`.
-    pub(crate) fn lock_with_kind(&mut self, kind: StreamKind, call: u64, mut request: WithOptions<LockRequest>) {
+    pub fn lock(&mut self, kind: StreamKind, call: u64, mut request: LockRequest) {
         let shards = &self.sessions.shards;
         let stream = StreamId(shards.context.next_id());
         request.stream = Some(Stream { id: stream, kind });
@@ -159,11 +158,12 @@ impl Session {
         };
         self.unanswered += 1;
         let lock = self.locks.entry(call).insert_entry(lock).into_mut();
-        if shard.request_lock(&request, &self.queue, call) {
+        let checked_owner = request.detect_deadlock.then(|| Arc::clone(&request.spec.owner));
+        if shard.request_lock(request, &self.queue, call) {
             lock.granted_in = NonZeroU64::new(self.queue.as_of());
         }
-        if request.detect_deadlock {
-            shards.reject_deadlock(&request.spec.owner);
+        if let Some(owner) = checked_owner {
+            shards.reject_deadlock(&owner);
         }
     }
 
@@ -185,15 +185,15 @@ impl Session {
     }
 
     /// Unlocks a key or cancels a waiting request.
-    pub(crate) fn unlock_with_options(&mut self, call: u64, unlock: WithOptions<Unlock>) {
+    pub fn unlock(&mut self, call: u64, unlock: Unlock) {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
         let shard = self.sessions.shards.for_key(&unlock.key);
-        shard.execute(unlock.map(Command::Unlock), AfterCommit::ReportUnlock(queue, call));
+        shard.execute(Command::Unlock(unlock), AfterCommit::ReportUnlock(queue, call));
     }
 
     /// Renews a lease, which also acknowledges the grant.
-    pub(crate) fn renew_with_options(&mut self, call: u64, renew: WithOptions<Renew>) {
+    pub fn renew(&mut self, call: u64, renew: Renew) {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
         let as_of = self.queue.as_of();
@@ -255,9 +255,9 @@ impl Session {
         let queue = Arc::clone(&self.queue);
         let context = &self.sessions.shards.context;
         let read = |rules: &Rules, now| {
-            let state = context.read_key(rules, key, waiters_limit, Some(owner), now);
-            let tickets = state.view.holders.len() + state.view.waiters.len();
-            Box::new((state, self.queue.reserve(1 + tickets)))
+            let view = context.read_key(rules, key, waiters_limit, Some(owner), now);
+            let tickets = view.holders.len() + view.waiters.len();
+            Box::new((view, self.queue.reserve(1 + tickets)))
         };
         let reply = move |result| queue.push_reply(call, StreamItem::Get(result));
         self.sessions
@@ -290,7 +290,7 @@ impl Session {
 
     /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the
     /// session.
-    pub(crate) fn poll_unread(
+    pub fn poll_unread(
         &mut self,
         context: &Context<'_>,
         items: &mut Vec<(u64, StreamItem)>,
@@ -298,7 +298,7 @@ impl Session {
         let result = self.queue.poll(context, items);
         for (call, item) in items {
             match item {
-                StreamItem::Lock { update, .. } => self.on_event(*call, &update.event),
+                StreamItem::Lock { event, .. } => self.on_event(*call, event),
                 StreamItem::Refused(_) | StreamItem::Ended(_) => self.forget(*call),
                 StreamItem::Unlock(_) | StreamItem::Renew { .. } => self.unanswered -= 1,
                 StreamItem::Get(_)

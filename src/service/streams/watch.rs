@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::service::shard::{DetailedWatchEvent, SNAPSHOT_PAGE_KEYS, Shards, Watcher, WatcherPoll, count_of};
+use futures_core::Stream;
+
+use crate::service::shard::{SNAPSHOT_PAGE_KEYS, Shards, WatchEvent, Watcher, WatcherPoll, count_of};
 use crate::status::ApiError;
 
 /// Bound: waiters per key in a snapshot.
@@ -34,30 +36,6 @@ impl WatchStream {
         }
     }
 
-    /// Returns the next event, or `None` after the last one.
-    pub(crate) fn poll_event(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<DetailedWatchEvent, ApiError>>> {
-        loop {
-            if let Some(page_delay) = &mut self.page_delay
-                && page_delay.as_mut().poll(context).is_ready()
-            {
-                self.page_delay = None;
-            }
-            let may_read = self.page_delay.is_none();
-            match self.watcher.poll(context, may_read) {
-                WatcherPoll::Item(item) => return Poll::Ready(item),
-                WatcherPoll::Pending => return Poll::Pending,
-                WatcherPoll::RequestPage {
-                    shard,
-                    snapshot_number,
-                    after,
-                } => self.request_page(shard, snapshot_number, after.as_deref()),
-            }
-        }
-    }
-
     /// Reads the next snapshot page, which the watcher receives once that state is committed. Delays the following page
     /// if reads exceed the server's read rate limit.
     fn request_page(&mut self, shard: u32, snapshot_number: u64, after: Option<&str>) {
@@ -80,6 +58,31 @@ impl WatchStream {
         let next_read = self.shards.context.next_read(count);
         if next_read > clock.now() {
             self.page_delay = Some(Box::pin(async move { clock.sleep_until(next_read).await }));
+        }
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<WatchEvent, ApiError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            if let Some(page_delay) = &mut this.page_delay
+                && page_delay.as_mut().poll(context).is_ready()
+            {
+                this.page_delay = None;
+            }
+            let may_read = this.page_delay.is_none();
+            match this.watcher.poll(context, may_read) {
+                WatcherPoll::Item(item) => return Poll::Ready(item),
+                WatcherPoll::Pending => return Poll::Pending,
+                WatcherPoll::RequestPage {
+                    shard,
+                    snapshot_number,
+                    after,
+                } => this.request_page(shard, snapshot_number, after.as_deref()),
+            }
         }
     }
 }

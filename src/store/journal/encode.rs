@@ -19,8 +19,8 @@ use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, 
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
-    HOLDER_STATES, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change,
-    period_to_wire,
+    HOLDER_STATES, MANUAL_CLIENT, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES,
+    decode_change, period_to_wire,
 };
 use crate::store::shard_records::{RecordChange, extra_records, take_ticket_extras};
 
@@ -297,7 +297,6 @@ fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
         Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
         Cause::Missed(miss) => fields.message(5, |it| write_miss(it, miss)),
         Cause::Paused => fields.number(6, true),
-        _ => unreachable!("internal error: cannot encode {cause:?} for the journal"),
     }
 }
 
@@ -428,6 +427,7 @@ fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
         newest,
         metadata,
         client,
+        is_manual,
     } = spec;
 
     write_request(fields, key, owner, *request_id);
@@ -446,7 +446,12 @@ fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
         fields.message(13, |it| it.text(1, name).text(2, value));
     }
     fields.number(14, nanos(*min_hold)).number(15, *newest);
-    fields.bytes(16, client.as_deref().map(str::as_bytes))
+    let client = if *is_manual {
+        Some(MANUAL_CLIENT)
+    } else {
+        client.as_deref()
+    };
+    fields.bytes(16, client.map(str::as_bytes))
 }
 
 fn write_request<'a>(fields: &'a mut Fields, key: &str, owner: &str, id: Option<RequestId>) -> &'a mut Fields {

@@ -99,6 +99,7 @@ fn full_spec(request: u8) -> LockSpec {
         newest: true,
         metadata: Box::new([("name".to_owned(), "value".to_owned())]),
         client: Some("10.0.0.7:4711".into()),
+        is_manual: false,
         ..plain_spec()
     }
 }
@@ -219,10 +220,10 @@ fn tickets() {
     check("shared-waiter", Change::PutTicket(waiter(shared)));
 
     let manual = LockSpec {
-        client: Some("by hand".into()),
+        is_manual: true,
         ..plain_spec()
     };
-    assert!(manual.is_manual());
+
     check("manual-hold", Change::PutTicket(holder(manual, hold())));
 
     check_extras(

@@ -12,7 +12,7 @@ use super::encode::EncodedChanges;
 use super::entry::EntryHeader;
 use super::job_list::ListingTimes;
 use super::write_times::WriteTimes;
-use crate::store::types::{AcquiredShard, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
@@ -50,7 +50,7 @@ pub(super) enum WriterRequest {
 
 /// The reply channel of a history query. The variant selects what is queried: ended tickets, or the gap in the history.
 pub(super) enum HistoryReply {
-    Ends(oneshot::Sender<Vec<ExplainedTicket>>),
+    Ends(oneshot::Sender<Vec<PastTicket>>),
     Gap(oneshot::Sender<Option<u64>>),
 }
 

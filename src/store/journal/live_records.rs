@@ -19,7 +19,7 @@ use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
 use super::record_format::{TicketNotes, period_to_wire};
 use crate::store::shard_records::{Applied, RecordChange, RecordKey, RecordTag, ShardRecords};
-use crate::store::types::{ExplainedTicket, HistoryQuery};
+use crate::store::types::{HistoryQuery, PastTicket};
 
 /// Compaction starts when the journal exceeds twice the size of the live records by this many bytes.
 const GARBAGE_BYTES_MAX: u64 = 1024 * 1024;
@@ -339,7 +339,7 @@ impl LiveRecords {
     }
 
     /// Returns the most recently ended holds and waits that match `query`.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<ExplainedTicket> {
+    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
         let mut found = Vec::new();
         for (shard, records) in (0..).zip(self.shards.iter()) {
             if query.includes_shard(shard) {

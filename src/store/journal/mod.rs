@@ -48,7 +48,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::TicketId;
@@ -60,7 +59,7 @@ use super::{
 use crate::store::credentials::CredentialCheck;
 use crate::store::login_probe::LoginProbe;
 use crate::store::maintenance::Maintenance;
-use crate::store::types::{ExplainedTicket, StoreCondition, without_causes};
+use crate::store::types::StoreCondition;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, block_on, oneshot, watch};
 use crate::system::clock::{Clock, unix_seconds};
@@ -457,10 +456,6 @@ impl Store for JournalStore {
         self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
     }
 
-    fn can_keep(&self, _options: &RequestOptions) -> bool {
-        true
-    }
-
     fn keeps_definitions(&self) -> bool {
         true
     }
@@ -547,17 +542,13 @@ impl Store for JournalStore {
         Box::pin(async move { drop(ended.wait_for(|ended| *ended).await) })
     }
 
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
-        Box::pin(without_causes(self.explained_history(query)))
-    }
-
     fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
         let (reply, gap) = oneshot::channel();
         self.inbox.push(WriterRequest::History(query, HistoryReply::Gap(reply)));
         Box::pin(async move { gap.await.map_err(|_| writer_ended()) })
     }
 
-    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
         let (reply, history) = oneshot::channel();
         self.inbox
             .push(WriterRequest::History(query, HistoryReply::Ends(reply)));

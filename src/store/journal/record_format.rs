@@ -32,6 +32,9 @@ use super::messages::{
 };
 use crate::store::shard_records::{RecordChange, share};
 
+/// A manual hold is stored with this text as its client (T8). It cannot collide with a network address.
+pub(super) const MANUAL_CLIENT: &str = "by hand";
+
 /// The code for [`LostReason::Revoked`], which is not in `REASONS` because it has additional fields.
 pub(super) const REVOKED: u32 = 3;
 pub(super) static REASONS: [(u32, EndReason); 12] = [
@@ -399,6 +402,7 @@ fn spec_from_wire(wire: WireSpec) -> Result<LockSpec, Unreadable> {
         2 => OnDisconnect::Lease,
         policy => return Err(unknown("on_disconnect", policy)),
     };
+    let is_manual = client.as_deref() == Some(MANUAL_CLIENT);
     Ok(LockSpec {
         key: key.into(),
         owner: owner.into(),
@@ -412,7 +416,8 @@ fn spec_from_wire(wire: WireSpec) -> Result<LockSpec, Unreadable> {
         metadata: metadata.into_iter().map(|Pair { name, value }| (name, value)).collect(),
         min_hold: Duration::from_nanos(min_hold),
         newest,
-        client: client.map(Into::into),
+        client: client.filter(|_| !is_manual).map(Into::into),
+        is_manual,
     })
 }
 

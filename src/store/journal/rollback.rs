@@ -343,7 +343,7 @@ fn promises_in(live: &LiveRecords) -> Promises {
     let mut promises = Promises::new();
     for ticket in live.committed_tickets() {
         if let Some(hold) = &ticket.hold
-            && !ticket.spec.is_manual()
+            && !ticket.spec.is_manual
         {
             promises.insert(
                 (Arc::clone(&ticket.spec.key), hold.token),

@@ -32,7 +32,7 @@ async fn flush_waits_until_a_failed_request_is_cancelled() {
     assert_eq!(error.reason(), "STORE_UNAVAILABLE");
     client.flush().await;
 
-    let lock = server.service.get("report", 0, None).await;
+    let lock = server.service.read_key("report", 0, None).await;
     assert!(lock.expect("the shard has recovered").holders.is_empty());
 }
 

@@ -271,7 +271,7 @@ impl Run<'_> {
         }
         self.timeline.wait_for(RIVAL_WAIT_MAX, is(Event::RivalGranted)).await;
         if !self.timeline.has(&Event::RivalGranted) {
-            let state = self.stage.server.service.get(&self.key, 10, None).await;
+            let state = self.stage.server.service.read_key(&self.key, 10, None).await;
             return self.timeline.record(Event::StillBlocked(format!("{state:?}")));
         }
         outlast_async(TOLERANCE + SETTLE).await;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use test_support::wait::wait_until_async;
-use ticketlock::service::Service;
+use ticketlock::service::{RenewedLease, Service};
 use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock};
-use ticketlock_core::types::{LockSpec, Outcome, Token};
+use ticketlock_core::types::{LockSpec, Token};
 use tokio::time::{Instant, sleep};
 
 use super::{AppendFault, TestJournal, acquire};
@@ -69,8 +69,16 @@ async fn renew(service: &Service, key: &str, token: Token, ttl: Duration) {
         owner: "ann".into(),
         token,
         ttl: Some(ttl),
+        ..Renew::default()
     };
-    assert_eq!(service.renew(vec![renewal]).await.expect("active"), [Some(ttl)]);
+    let lease = RenewedLease {
+        left: ttl,
+        revoke: None,
+    };
+    assert_eq!(
+        service.renew_leases(vec![renewal]).await.expect("active"),
+        [Some(lease)]
+    );
 }
 
 async fn unlock(service: &Service, key: &str, token: Token) {
@@ -78,8 +86,7 @@ async fn unlock(service: &Service, key: &str, token: Token) {
         key: key.into(),
         owner: "ann".into(),
         token: Some(token),
-        request_id: None,
-        outcome: Outcome::default(),
+        ..Unlock::default()
     };
     service.unlock(unlock).await.expect("active");
 }
@@ -181,7 +188,7 @@ async fn the_end_of_a_pause_is_stored_and_leaves_the_doubt() {
 
     for service in [site.service, start_active(&after_crash, 2).await] {
         check_pause(&service, Instant::now()).await;
-        assert!(service.check_token("known", site.known).await.is_err());
+        assert!(service.read_token("known", site.known).await.is_err());
     }
 }
 
@@ -237,7 +244,7 @@ async fn a_rollback_that_changes_no_hold_is_only_reported() {
 
     check_pause(&site.service, Instant::now()).await;
     assert_eq!(site.service.store().rollbacks(), 1);
-    assert!(site.service.check_token("known", site.known).await.is_ok());
+    assert!(site.service.read_token("known", site.known).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -247,7 +254,7 @@ async fn a_hold_whose_release_is_forgotten_is_not_confirmed() {
     site.fail_over();
 
     check_pause(&site.service, Instant::now()).await;
-    assert!(site.service.check_token("known", site.known).await.is_err());
+    assert!(site.service.read_token("known", site.known).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -260,14 +267,14 @@ async fn the_next_server_continues_the_pause_and_ends_the_doubt() {
     site.service.store().close().await;
 
     let second = start_active(&site.journal, 2).await;
-    assert!(second.check_token("known", site.known).await.is_err());
+    assert!(second.read_token("known", site.known).await.is_err());
     renew(&second, "known", site.known, HOUR).await;
     check_pause(&second, end).await;
     sleep(SECOND).await;
     second.store().close().await;
 
     let third = start_active(&site.journal, 3).await;
-    assert!(third.check_token("known", site.known).await.is_ok());
+    assert!(third.read_token("known", site.known).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

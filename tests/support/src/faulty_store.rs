@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use ticketlock::store::journal::Partition;
 use ticketlock::store::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, ExplainedTicket, HistoryQuery, MemoryStore, PastTicket,
-    Role, Store, StoreCondition, StoreError, StoreUsage,
+    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, MemoryStore, PastTicket, Role, Store,
+    StoreCondition, StoreError, StoreUsage,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
 use ticketlock_core::types::TicketId;
 
@@ -63,7 +62,7 @@ struct FaultPlan {
     keeps_commit_order: bool,
     /// Shard acquisitions return no records, and the mark of a new store.
     forgets_records: bool,
-    loses_options: bool,
+
     /// Selects the extras that commits leave out.
     drops_extra: Option<fn(&Extra) -> bool>,
     /// Replaces the role that the wrapped store reports.
@@ -170,11 +169,6 @@ impl Faults {
             .lock()
             .acquire_errors
             .extend(std::iter::repeat_n(error.clone(), count));
-    }
-
-    /// Makes the store say that it keeps no options of requests.
-    pub fn lose_options(&self) {
-        self.plan.lock().loses_options = true;
     }
 
     /// From now on, commits report a success without storing the extras that `is_dropped` selects.
@@ -290,10 +284,6 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn is_full(&self) -> bool {
         self.faults.plan.lock().is_full || self.inner.is_full()
-    }
-
-    fn can_keep(&self, options: &RequestOptions) -> bool {
-        !self.faults.plan.lock().loses_options && self.inner.can_keep(options)
     }
 
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
@@ -440,8 +430,8 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.history_gap(query)
     }
 
-    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
-        self.inner.explained_history(query)
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
+        self.inner.history(query)
     }
 
     fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
@@ -459,10 +449,6 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn heartbeat(&self) {
         self.inner.heartbeat();
-    }
-
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
-        self.inner.history(query)
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -131,7 +131,7 @@ impl TestServer {
     /// Waits until the queue of a key has this length.
     pub async fn until_waiters(&self, key: &str, count: u64) {
         let has_length = async || {
-            let view = self.service.get(key, 0, None).await.expect("the shard answers");
+            let view = self.service.read_key(key, 0, None).await.expect("the shard answers");
             view.waiters_total == count
         };
         wait_until_async(&format!("{key} has {count} waiters"), has_length).await;

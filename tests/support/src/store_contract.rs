@@ -63,6 +63,7 @@ fn ticket(number: u64, owner: &str) -> TicketRecord {
         min_hold: Duration::from_secs(30),
         newest: true,
         client: Some("10.0.0.7:4711".into()),
+        is_manual: false,
     };
     let second = LockSpec {
         request_id: Some(RequestId([8; 16])),

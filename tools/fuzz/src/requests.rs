@@ -7,9 +7,10 @@ use prost::Message;
 use ticketlock::grpc::admin_requests;
 use ticketlock::grpc::requests::{self, ValidatedRenewal};
 use ticketlock::limits::Limits;
-use ticketlock::status::Failure;
+use ticketlock::status::ApiError;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
+use ticketlock_core::output::Step;
 use ticketlock_core::record::Records;
 use ticketlock_core::types::{Mode, OnDisconnect, Stream, StreamId, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard};
@@ -66,8 +67,9 @@ impl RequestHandler {
     }
 
     fn apply(&mut self, command: Command) {
-        let step = self.shard.apply(command, NOW);
-        self.shard.release(step, || NOW, |_| {});
+        let mut step = Step::default();
+        self.shard.apply(command, NOW, &mut step);
+        self.shard.release(&mut step, || NOW, |_| {});
         self.shard.check_invariants();
     }
 
@@ -81,7 +83,7 @@ impl RequestHandler {
         self.check_lock(&request);
         let id = StreamId(1);
         request.stream = Some(Stream { id, kind });
-        self.apply(Command::Lock(Box::new(request)));
+        self.apply(Command::Lock(request));
     }
 
     fn try_lock(&mut self, request: v1::TryLockRequest) {
@@ -94,7 +96,7 @@ impl RequestHandler {
             Some(Duration::ZERO),
             "`TryLock` must not wait"
         );
-        self.apply(Command::TryLock(Box::new(request)));
+        self.apply(Command::TryLock(request));
     }
 
     fn unlock(&mut self, request: v1::UnlockRequest) {
@@ -176,12 +178,12 @@ impl RequestHandler {
         };
         for call in request.calls {
             match call.call {
-                Some(Call::Lock(request)) => {
-                    let accepted = accepted(requests::lock_request_for(owner.clone(), request, &self.limits));
+                Some(Call::Lock(mut request)) => {
+                    let accepted = accepted(requests::take_lock(owner.clone(), &mut request, &self.limits));
                     self.apply_lock(accepted, StreamKind::Session);
                 }
-                Some(Call::Unlock(request)) => {
-                    let accepted = accepted(requests::unlock_request_for(owner.clone(), request, &self.limits));
+                Some(Call::Unlock(mut request)) => {
+                    let accepted = accepted(requests::take_unlock(owner.clone(), &mut request, &self.limits));
                     self.apply_unlock(accepted);
                 }
                 Some(Call::Renew(item)) => {
@@ -258,14 +260,17 @@ fn is_token(token: Token) -> bool {
 
 /// Returns the value if the request was accepted. Otherwise, checks that the error blames the client, names the field and is
 /// short.
-fn accepted<T>(result: Result<T, Failure>) -> Option<T> {
+fn accepted<T>(result: Result<T, ApiError>) -> Option<T> {
     let failure = match result {
         Ok(accepted) => return Some(accepted),
         Err(failure) => failure,
     };
-    let field = failure.metadata.iter().find(|(name, _)| *name == "field");
-    let is_named = field.is_some_and(|(_, field)| failure.message.starts_with(field.as_str()));
-    assert!(is_named && failure.message.len() <= MESSAGE_BYTES_MAX, "{failure:?}");
+    let message = failure.to_string();
+    let is_named = failure
+        .sent_metadata()
+        .get("field")
+        .is_some_and(|field| message.starts_with(field));
+    assert!(is_named && message.len() <= MESSAGE_BYTES_MAX, "{failure:?}");
     let status = Status::from(failure);
     let is_client_error = matches!(status.code(), Code::InvalidArgument | Code::Unimplemented);
     assert!(is_client_error, "{status:?}");

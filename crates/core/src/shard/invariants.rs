@@ -55,10 +55,7 @@ impl Shard {
             tokens.is_sorted(),
             "internal error: the held locks are not listed in grant order"
         );
-        let manual = self
-            .tickets
-            .iter()
-            .filter(|(_, ticket)| ticket.spec.stored_options().is_manual);
+        let manual = self.tickets.iter().filter(|(_, ticket)| ticket.spec.is_manual);
         assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));
 
         assert_eq!(self.keys_by_name.len(), self.keys.len());

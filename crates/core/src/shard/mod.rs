@@ -236,7 +236,7 @@
 //! | `operators/promotions.rs` | promotions | Q7 |
 //! | `reads/view.rs` | key and token state | |
 //! | `reads/survey.rs` | the longest holds and waits | |
-//! | `reads/details.rs` | job, freeze, pool and promotion details in events and views | |
+//! | `reads/availability.rs` | whether a key or pool is available | |
 //! | `scan.rs` | the public [`scan`] module, which reads many keys without copying them | |
 //! | `invariants.rs` | invariant checks for tests | |
 //!
@@ -260,7 +260,7 @@
 mod invariants;
 mod operators;
 mod reads;
-mod released;
+
 mod rules;
 pub mod scan;
 mod state;
@@ -277,10 +277,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use slab::Slab;
 
-use crate::command::{Command, LockRequest, Reply};
+use crate::command::{Command, Reply};
 use crate::config::Config;
-use crate::options::WithOptions;
-use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength, UnlockDetails};
+use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength};
 use crate::record::{ActivePeriod, Change, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use state::freeze_index::Freezes;
@@ -389,34 +388,13 @@ const MARK_AHEAD: u64 = 4096;
 const UNSYNCED_MARK_AHEAD: u64 = 65_536;
 
 impl Shard {
-    /// Handles the timers that are due, and then runs the command.
+    /// Fires the timers that are due, runs the command, and appends the step to `steps`. The caller commits what
+    /// [`Step::take_changes`] returns and calls [`Shard::release`] before it sends the reply.
     ///
     /// # Panics
     /// Panics if `now` is earlier than in the previous call, or if an invariant is violated.
-    pub fn apply(&mut self, command: Command, now: Time) -> Step {
-        let mut step = Step::default();
-        step.reply = self.apply_into(Some(command), now, &mut step);
-        step
-    }
-
-    /// Like [`Shard::apply`], or like [`Shard::expire_due`] if `command` is `None`, but appends the step to `steps`.
-    /// The caller commits what [`Step::take_changes`] returns, and then calls [`Shard::release_with_details`] once per
-    /// step.
-    pub fn apply_into(&mut self, command: Option<Command>, now: Time, steps: &mut Step) -> Reply {
-        match command {
-            Some(command) => self.apply_with_options(command.into(), now, steps),
-            None => self.add_step(now, steps, |_, _| Reply::Done),
-        }
-    }
-
-    /// Like [`Shard::apply_into`], for a command with options.
-    pub fn apply_with_options(&mut self, command: WithOptions<Command>, now: Time, steps: &mut Step) -> Reply {
+    pub fn apply(&mut self, command: Command, now: Time, steps: &mut Step) -> Reply {
         self.add_step(now, steps, |shard, step| shard.run_command(command, step))
-    }
-
-    /// Like [`Shard::apply_with_options`] with [`Command::Lock`], but does not require boxing the request.
-    pub fn lock_with_options(&mut self, request: &WithOptions<LockRequest>, now: Time, steps: &mut Step) -> Reply {
-        self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }
 
     /// Appends one step to `steps`: handles the timers that are due, calls `run`, and writes the records of the changed
@@ -434,7 +412,6 @@ impl Shard {
         steps.now = now;
         steps.grant_count = 0;
         steps.needs_sync = false;
-        steps.unlock = UnlockDetails::default();
 
         if self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.handle_due_timers(steps);
@@ -456,19 +433,15 @@ impl Shard {
         reply
     }
 
-    fn run_command(&mut self, command: WithOptions<Command>, step: &mut Step) -> Reply {
-        let WithOptions { request, options } = command;
-        match request {
-            Command::Lock(request) => Reply::Lock(self.lock(&request.with(options), step)),
-            Command::TryLock(request) => {
-                let tried = self.try_lock(&request.with(options), step);
-                Reply::TryLock(tried.map(|tried| tried.reply))
-            }
-            Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock.with(options), step)),
-            Command::Renew(renew) if options.detaches => Reply::Renew(self.renew_and_detach(&renew, step)),
+    fn run_command(&mut self, command: Command, step: &mut Step) -> Reply {
+        match command {
+            Command::Lock(ref request) => Reply::Lock(self.lock(request, step)),
+            Command::TryLock(ref request) => Reply::TryLock(self.try_lock(request, step)),
+            Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock, step)),
+            Command::Renew(renew) if renew.detaches => Reply::Renew(self.renew_and_detach(&renew, step)),
             Command::Renew(renew) => Reply::Renew(self.renew(&renew, step)),
             Command::Heartbeat(holds) => Reply::Heartbeat(self.heartbeat(&holds, step)),
-            Command::Reattach(reattach) => Reply::Reattach(self.reattach(&reattach, options, step)),
+            Command::Reattach(reattach) => Reply::Reattach(self.reattach(reattach, step)),
             Command::Detach {
                 key,
                 ticket,
@@ -485,27 +458,14 @@ impl Shard {
                 message,
                 within,
             } => Reply::ForceUnlock(self.force_unlock(&key, token, by, message, within, step)),
-            Command::CancelTicket {
-                key,
-                ticket,
-                reason,
-                by,
-            } => Reply::CancelTicket(self.cancel_ticket(&key, ticket, reason, by, step)),
+            Command::CancelTicket { key, ticket, by } => {
+                Reply::CancelTicket(self.cancel_ticket(&key, ticket, by, step))
+            }
+            Command::FireTimers => Reply::Done,
         }
     }
 
-    /// Handles the timers that are due and makes pending grants. A step's size is limited, so keep calling this until
-    /// [`Shard::next_deadline`] is later than `now`.
-    ///
-    /// # Panics
-    /// Panics under the same conditions as [`Shard::apply`].
-    pub fn expire_due(&mut self, now: Time) -> Step {
-        let mut step = Step::default();
-        self.apply_into(None, now, &mut step);
-        step
-    }
-
-    /// Returns when [`Shard::expire_due`] must be called next. That time has already been reached if work is left over
+    /// Returns when [`Command::FireTimers`] must be applied next. That time has already been reached if work is left over
     /// from an earlier step.
     #[must_use]
     #[inline]
@@ -626,7 +586,7 @@ impl Shard {
         let ticket = &self.tickets[index];
         let claims = ticket.claims.iter().filter(|claim| is_subscribed(claim.events));
         for stream in claims.filter_map(|claim| claim.stream) {
-            self.push_ticket_event(index, stream.id, event(), step);
+            Self::push_event(step, stream.id, ticket.id, event());
         }
     }
 
@@ -641,6 +601,7 @@ impl Shard {
             ticket: ticket.id,
             token: ticket.token(),
             waiters: key.queue.len(),
+            finished: None,
         }));
     }
 

@@ -1,31 +1,28 @@
 //! Unit tests for leases, queue order and step size. The tests for the full set of rules are in `tests/rules/`.
 
-use alloc::boxed::Box;
 use alloc::string::ToString as _;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::command::{Command, LockRequest, Reply, Unlock, UnlockReply};
+use crate::command::{Command, LockRequest, Released, Reply, Unlock, UnlockReply};
 use crate::output::{Effect, Event, Step};
 use crate::record::Records;
-use crate::types::{
-    LockSpec, Mode, OnDisconnect, Outcome, RequestId, SameOwner, Stream, StreamId, StreamKind, Time, Token,
-};
+use crate::types::{LockSpec, Mode, OnDisconnect, RequestId, SameOwner, Stream, StreamId, StreamKind, Time, Token};
 use crate::{Config, Shard};
 
 fn new_shard(now: Time) -> Shard {
     Shard::recover(Config::default(), Records::default(), now)
 }
 
-fn request(owner: &str, stream: u64, kind: StreamKind) -> Box<LockRequest> {
+fn request(owner: &str, stream: u64, kind: StreamKind) -> LockRequest {
     let mut spec = LockSpec::exclusive("a", owner);
     spec.request_id = Some(RequestId([7; 16]));
     let id = StreamId(stream);
-    Box::new(LockRequest {
+    LockRequest {
         stream: Some(Stream { id, kind }),
         ..LockRequest::new(spec, Duration::from_secs(30))
-    })
+    }
 }
 
 fn lock(owner: &str, stream: u64) -> Command {
@@ -47,9 +44,10 @@ fn grants(step: &Step) -> Vec<(u64, Token)> {
 
 /// Applies a command and commits its changes immediately.
 fn apply(shard: &mut Shard, command: Command, now: Time) -> (Reply, Vec<(u64, Token)>) {
-    let step = shard.apply(command, now);
-    let (reply, granted) = (step.reply.clone(), grants(&step));
-    shard.release(step, || now, |_| {});
+    let mut step = Step::default();
+    let reply = shard.apply(command, now, &mut step);
+    let granted = grants(&step);
+    shard.release(&mut step, || now, |_| {});
     shard.check_invariants();
     (reply, granted)
 }
@@ -59,8 +57,7 @@ fn unlock(owner: &str, token: Token) -> Command {
         key: Arc::from("a"),
         owner: Arc::from(owner),
         token: Some(token),
-        request_id: None,
-        outcome: Outcome::default(),
+        ..Unlock::default()
     })
 }
 
@@ -77,15 +74,15 @@ fn a_resent_grant_survives_a_slow_commit() {
 
     let mut retry = request("y", 3, StreamKind::Session);
     retry.attach_number = 1;
-    let repeated = shard.apply(Command::Lock(retry), at(1_000));
-    let other = shard.expire_due(at(1_500));
-    shard.release(repeated, || at(1_800), |_| {});
-    shard.release(other, || at(1_800), |_| {});
+    let mut steps = Step::default();
+    shard.apply(Command::Lock(retry), at(1_000), &mut steps);
+    shard.apply(Command::FireTimers, at(1_500), &mut steps);
+    shard.release(&mut steps, || at(1_800), |_| {});
+    shard.release(&mut steps, || at(1_800), |_| {});
 
-    let expired = shard.expire_due(at(2_700));
-    shard.release(expired, || at(2_700), |_| {});
+    apply(&mut shard, Command::FireTimers, at(2_700));
     let (reply, _) = apply(&mut shard, unlock("y", token), at(2_750));
-    assert_eq!(reply, Reply::Unlock(Ok(UnlockReply::Released { claims: 0 })));
+    assert_eq!(reply, Reply::Unlock(Ok(UnlockReply::Released(Released::default()))));
 }
 
 /// Commit latency counts towards `max_hold`, for both the client and the server.
@@ -95,11 +92,12 @@ fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
     let at = |seconds: u64| Time(seconds * 1_000_000_000);
     let mut request = request("x", 1, StreamKind::Plain);
     Arc::make_mut(&mut request.spec).max_hold = Some(Duration::from_secs(10));
-    let step = shard.apply(Command::Lock(request), at(1));
+    let mut step = Step::default();
+    shard.apply(Command::Lock(request), at(1), &mut step);
 
     let mut received = None;
     shard.release(
-        step,
+        &mut step,
         || at(5),
         |effect| {
             if let Effect::Push {
@@ -128,14 +126,15 @@ fn a_step_is_small_however_much_expires() {
             ..LockSpec::exclusive(alloc::format!("k{}", number % 30), "x")
         };
         let request = LockRequest::new(spec, Duration::from_secs(1));
-        apply(&mut shard, Command::TryLock(Box::new(request)), Time(2));
+        apply(&mut shard, Command::TryLock(request), Time(2));
     }
 
     let now = Time(1_500_000_000);
     while shard.next_deadline().is_some_and(|deadline| deadline <= now) {
-        let step = shard.expire_due(now);
+        let mut step = Step::default();
+        shard.apply(Command::FireTimers, now, &mut step);
         assert!(step.changes.len() < 2_500, "{} changes", step.changes.len());
-        shard.release(step, || now, |_| {});
+        shard.release(&mut step, || now, |_| {});
     }
     assert_eq!(shard.totals().holders, 0);
 }
@@ -153,7 +152,7 @@ fn grants_in_order_and_leaves_nothing() {
     let mut token = Token(1);
     for (owner, next) in [("x", Some(2)), ("y", Some(3)), ("z", None)] {
         let (reply, granted) = apply(&mut shard, unlock(owner, token), Time(3));
-        assert_eq!(reply, Reply::Unlock(Ok(UnlockReply::Released { claims: 0 })));
+        assert_eq!(reply, Reply::Unlock(Ok(UnlockReply::Released(Released::default()))));
         assert_eq!(granted.first().map(|(stream, _)| *stream), next);
         assert!(granted.iter().all(|(_, new)| *new > token), "tokens grow");
         token = granted.first().map_or(token, |(_, token)| *token);
@@ -173,9 +172,10 @@ fn a_view_of_many_holders_is_small() {
         let mut request = request(&alloc::format!("owner {number}"), number, StreamKind::Plain);
         Arc::make_mut(&mut request.spec).mode = Mode::Shared;
         Arc::make_mut(&mut request.spec).request_id = None;
-        let step = shard.apply(Command::Lock(request), Time::default());
+        let mut step = Step::default();
+        shard.apply(Command::Lock(request), Time::default(), &mut step);
         tokens.extend(grants(&step).into_iter().map(|(_, token)| token));
-        shard.release(step, Time::default, |_| {});
+        shard.release(&mut step, Time::default, |_| {});
     }
 
     let view = shard.get("a", 10, Some("owner 2999"), Time::default());
@@ -202,7 +202,7 @@ fn pages_of_many_keys_are_complete_and_sorted() {
         spec.on_disconnect = OnDisconnect::Lease;
         let request = LockRequest::new(spec, Duration::from_nanos(number % 3 * 100 + 1));
         keys.push((key, Time(number).after(request.ttl)));
-        apply(&mut shard, Command::TryLock(request.into()), Time(number));
+        apply(&mut shard, Command::TryLock(request), Time(number));
     }
 
     keys.retain(|(key, end)| *end > Time(399) && key.starts_with('4'));

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Unlock};
-use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::session::ClientSession;
-use ticketlock_core::types::{LockSpec, Mode, Outcome, StreamKind};
+use ticketlock_core::types::{LockSpec, Mode, StreamKind};
 
 use crate::harness::{ShardHarness, request, request_id};
 
@@ -18,7 +18,7 @@ const MOMENT: Duration = Duration::from_millis(1);
 /// All sessions have this owner, so the rules have to tell them apart.
 const OWNER: &str = "replica";
 
-type Change = fn(&mut WithOptions<LockRequest>);
+type Change = fn(&mut LockRequest);
 
 /// Three permits, which the requests 1 to 3 hold at first. The requests 10 to 29 of one session wait for them, and
 /// behind those, 30 and 31 with a session each.
@@ -52,15 +52,17 @@ impl Semaphore {
                 },
                 ..LockSpec::exclusive("k", OWNER)
             };
-            let mut options = RequestOptions::default();
+            let mut options = LockOptions::default();
             options.session = Some(Arc::clone(session));
             options.ack_patience = SECOND * 15;
             options.queues_again = true;
-            let mut request = request(spec).with(options);
+            let mut request = LockRequest {
+                options,
+                ..request(spec)
+            };
             request.stream = Some(self.shard.new_stream(StreamKind::Session));
             change(&mut request);
-            self.shard
-                .apply(request.map(|request| Command::Lock(Box::new(request))));
+            self.shard.apply(Command::Lock(request));
         }
     }
 
@@ -71,7 +73,7 @@ impl Semaphore {
                 owner: OWNER.into(),
                 token: None,
                 request_id: Some(request_id(number)),
-                outcome: Outcome::default(),
+                ..Unlock::default()
             }));
         }
     }

@@ -8,6 +8,7 @@ use ticketlock_core::Config;
 use ticketlock_core::cause::{Cause, WinnerState};
 use ticketlock_core::control::Scope;
 use ticketlock_core::job::Job;
+use ticketlock_core::output::{Event, KeyEventKind};
 use ticketlock_core::types::LockSpec;
 
 use crate::control::{Control, notice};
@@ -43,7 +44,10 @@ fn check(job: Job, end_wait: impl FnOnce(&mut ShardHarness)) -> Cause {
     lock(&mut harness, waiter, Some(job));
     assert_eq!(take_sent_cause(&mut harness), cause, "a retry after a restart");
 
-    let published = Vec::from_iter(harness.published.iter().filter_map(|details| details.cause.as_ref()));
+    let published = Vec::from_iter(harness.published.iter().filter_map(|event| match &event.kind {
+        KeyEventKind::Left { refused, .. } => refused.cause.as_ref(),
+        _ => None,
+    }));
     assert_eq!(published, [&cause]);
     let of_skips = Vec::from_iter(harness.shard.skips_of("k").iter().map(|skip| &skip.cause));
     match cause.winner() {
@@ -55,7 +59,10 @@ fn check(job: Job, end_wait: impl FnOnce(&mut ShardHarness)) -> Cause {
 
 /// Returns the only cause that was sent to a stream since the last call.
 fn take_sent_cause(harness: &mut ShardHarness) -> Arc<Cause> {
-    let mut causes = Vec::from_iter(harness.details.drain(..).filter_map(|details| details?.cause));
+    let mut causes = Vec::from_iter(harness.sent.drain(..).filter_map(|event| match event {
+        Event::Refused(refused) => refused.cause,
+        _ => None,
+    }));
     assert_eq!(causes.len(), 1, "{causes:?}");
     causes.remove(0)
 }

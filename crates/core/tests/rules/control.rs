@@ -55,7 +55,7 @@ impl Control {
                 } => {
                     let waiters = shard.get(key, usize::MAX, None, now).waiters;
                     let ticket = waiters.get(*position).map_or(TicketId(0), |it| it.ticket);
-                    let promotion = shard.promote_and_report(key, ticket, notice(), *skips_overtaken, now, step);
+                    let promotion = shard.promote(key, ticket, notice(), *skips_overtaken, now, step);
                     return promotion.is_none().then(|| "NoTicket".to_owned());
                 }
                 Self::Forget(key, what) => {

@@ -10,7 +10,7 @@ use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Reply, Unlock};
 use ticketlock_core::deadlock::{DeadlockStep, WaitGraph};
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{LockSpec, Mode, Outcome, StreamKind, TicketId, Token};
+use ticketlock_core::types::{LockSpec, Mode, StreamKind, TicketId, Token};
 
 use crate::harness::{SentEvent, ShardHarness, request};
 use crate::proptest_config;
@@ -55,7 +55,7 @@ impl Owners {
         let stream = self.harness.new_stream(StreamKind::Plain);
         request.stream = Some(stream);
         self.all.entry(name.clone()).or_default().waiting = Some((key.clone(), TicketId::default(), stream.id.0));
-        let Reply::Lock(Ok(Some(ticket))) = self.apply(Command::Lock(Box::new(request))) else {
+        let Reply::Lock(Ok(Some(ticket))) = self.apply(Command::Lock(request)) else {
             panic!("the request was refused");
         };
         if let Some((_, waiting, _)) = &mut self.all.get_mut(name)?.waiting {
@@ -76,8 +76,7 @@ impl Owners {
                 key,
                 owner: name.clone(),
                 token: Some(token),
-                request_id: None,
-                outcome: Outcome::default(),
+                ..Unlock::default()
             }));
         }
     }

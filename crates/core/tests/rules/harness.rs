@@ -4,17 +4,16 @@
 //! that depend on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the
 //! tickets. A wait that ends must have the same cause on its stream, in the published event and in the store.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
 use ticketlock_core::job::{Run, RunLimits};
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{Availability, Effect, EffectDetails, Event, KeyEventKind};
+use ticketlock_core::output::{Availability, Effect, Event, FinishedRun, KeyEvent, KeyEventKind};
 use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, Revoke, ShardExtras, TicketExtras};
-use ticketlock_core::shard::ManualChange;
+use ticketlock_core::shard::{ManualChange, ManualHold};
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
 
@@ -46,10 +45,10 @@ pub struct ShardHarness {
     downtime: Duration,
     /// The streams that were told that their job is done.
     pub done_streams: BTreeSet<u64>,
-    /// The details of each event that was sent, in their order.
-    pub details: VecDeque<Option<EffectDetails>>,
-    /// The details of the published events that had some, in their order.
-    pub published: Vec<EffectDetails>,
+    /// The events that were sent to streams, in their order.
+    pub sent: Vec<Event>,
+    /// The published events, in their order.
+    pub published: Vec<KeyEvent>,
     /// The time since 1970 at the start of the test.
     pub wall_clock: Duration,
     /// The open streams, with the keys and tickets that they follow.
@@ -88,7 +87,7 @@ impl ShardHarness {
             delay_starts: BTreeMap::new(),
             downtime: Duration::ZERO,
             done_streams: BTreeSet::new(),
-            details: VecDeque::new(),
+            sent: Vec::new(),
             published: Vec::new(),
             wall_clock: Duration::from_secs(1 << 30),
             streams: BTreeMap::new(),
@@ -135,8 +134,12 @@ impl ShardHarness {
 
     /// Returns what the shard says about a request for this key.
     pub fn availability(&self, key: &str) -> Availability {
-        let view = self.shard.get(key, 0, None, self.now);
-        self.shard.details_of_view(&view).availability
+        self.shard.get(key, 0, None, self.now).availability
+    }
+
+    /// Returns the runs that were published, with what they evicted.
+    pub fn finished_runs(&self) -> impl Iterator<Item = &FinishedRun> {
+        self.published.iter().filter_map(|event| event.finished.as_deref())
     }
 
     pub fn runs(&self) -> Vec<Arc<Run>> {
@@ -162,9 +165,8 @@ impl ShardHarness {
     }
 
     /// Applies a command, commits its changes, and releases the step.
-    pub fn apply(&mut self, command: impl Into<WithOptions<Command>>) -> (Reply, Vec<SentEvent>) {
-        let command = command.into();
-        let (key, owner, stream) = match &command.request {
+    pub fn apply(&mut self, command: Command) -> (Reply, Vec<SentEvent>) {
+        let (key, owner, stream) = match &command {
             Command::Lock(request) | Command::TryLock(request) => {
                 (request.spec.key.clone(), request.spec.owner.clone(), request.stream)
             }
@@ -172,7 +174,7 @@ impl ShardHarness {
         };
         let mut step = Step::default();
         self.tell_wall_clock();
-        let reply = self.shard.apply_with_options(command, self.now, &mut step);
+        let reply = self.shard.apply(command, self.now, &mut step);
         if let (Reply::Lock(Ok(Some(ticket))), Some(stream)) = (&reply, stream) {
             self.streams.insert(stream.id.0, (key.clone(), *ticket));
         }
@@ -185,8 +187,12 @@ impl ShardHarness {
 
     /// Changes the only manual hold of a key. Returns false if there is none, or several.
     pub fn change_manual_hold(&mut self, key: &str, change: ManualChange) -> bool {
-        self.change(|shard, now, step| shard.change_manual_hold(key, None, change, now, step))
-            .0
+        let choose = |holds: Vec<ManualHold>| match holds.as_slice() {
+            [only] => Some((only.ticket, change)),
+            _ => None,
+        };
+        let (changed, _) = self.change(|shard, now, step| shard.change_chosen_hold(key, choose, now, step));
+        changed.is_some()
     }
 
     /// Asks the holder with this token to release its lock.
@@ -219,9 +225,7 @@ impl ShardHarness {
 
     /// Handles the timers that are due now.
     pub fn expire_due(&mut self) -> Vec<SentEvent> {
-        self.tell_wall_clock();
-        let step = self.shard.expire_due(self.now);
-        self.commit_and_release(step)
+        self.apply(Command::FireTimers).1
     }
 
     /// Simulates a restart of the server: all streams end, and the shard is recovered from its records.
@@ -350,20 +354,21 @@ impl ShardHarness {
 
         let mut report = StepReport::new(&step, self.now);
         let (mut sent, mut effects) = (Vec::new(), Vec::new());
-        let send = |effect, details: Option<&EffectDetails>| {
-            if let (Effect::Push { stream, .. }, Some(EffectDetails { is_done: true, .. })) = (&effect, details) {
-                self.done_streams.insert(stream.0);
-            }
-            check_cause(&effect, details, &deleted);
-            report.add_effect(&effect, details);
-            if matches!(effect, Effect::Push { .. }) {
-                self.details.push_back(details.cloned());
-            } else {
-                self.published.extend(details.cloned());
+        let send = |effect: Effect| {
+            check_cause(&effect, &deleted);
+            report.add_effect(&effect);
+            match &effect {
+                Effect::Push { stream, event, .. } => {
+                    if is_done(event) {
+                        self.done_streams.insert(stream.0);
+                    }
+                    self.sent.push(event.clone());
+                }
+                Effect::Publish(event) => self.published.push(event.clone()),
             }
             effects.push(effect);
         };
-        self.shard.release_with_details(&mut step, || self.now, send);
+        self.shard.release(&mut step, || self.now, send);
         if let Some(reports) = &mut self.reports {
             report.add_state(&self.shard, &self.records);
             reports.push(report);
@@ -397,7 +402,7 @@ impl ShardHarness {
                         None => assert!(deleted.contains_key(&ticket), "the granted ticket has no record"),
                     }
                 }
-                Event::Lost { .. } | Event::Refused { .. } | Event::Unlocked
+                Event::Lost { .. } | Event::Refused(_) | Event::Unlocked
                     if ticket != TicketId::default()
                         && !self.records.tickets.iter().any(|record| record.ticket == ticket) =>
                 {
@@ -515,20 +520,28 @@ pub fn store_change(records: &mut Records, change: Change) {
 }
 
 /// Checks that an effect which reports the end of a wait has the cause that was stored.
-fn check_cause(effect: &Effect, details: Option<&EffectDetails>, deleted: &DeletedTickets) {
-    let ticket = match effect {
+fn check_cause(effect: &Effect, deleted: &DeletedTickets) {
+    let (ticket, refused) = match effect {
         Effect::Push {
             ticket,
-            event: Event::Refused { .. },
+            event: Event::Refused(refused),
             ..
-        } => ticket,
-        Effect::Publish(event) if matches!(event.kind, KeyEventKind::Left { .. }) => &event.ticket,
+        } => (ticket, refused),
+        Effect::Publish(KeyEvent {
+            ticket,
+            kind: KeyEventKind::Left { refused, .. },
+            ..
+        }) => (ticket, refused),
         _ => return,
     };
     if let Some(stored) = deleted.get(ticket) {
-        let reported = details.and_then(|details| details.cause.clone());
-        assert_eq!(reported, *stored, "the cause of {effect:?}");
+        assert_eq!(refused.cause, *stored, "the cause of {effect:?}");
     }
+}
+
+/// Returns true if the event says that the job has already succeeded (R2).
+pub fn is_done(event: &Event) -> bool {
+    matches!(event, Event::Refused(refused) if matches!(refused.cause.as_deref(), Some(Cause::Done(_))))
 }
 
 /// Returns a request with a lease of 30 s and without a stream.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Unlock};
 use ticketlock_core::output::Event;
-use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, Outcome, StreamKind};
+use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, StreamKind};
 
 use crate::harness::{ShardHarness, request, request_id};
 
@@ -20,7 +20,7 @@ fn join(harness: &mut ShardHarness, number: u8, mode: Mode) -> Option<u64> {
         ..LockSpec::exclusive("k", number.to_string())
     });
     request.stream = Some(harness.new_stream(StreamKind::Plain));
-    let (_, events) = harness.apply(Command::Lock(Box::new(request)));
+    let (_, events) = harness.apply(Command::Lock(request));
     events.into_iter().find_map(|(_, event)| match event {
         Event::Queued(queued) => Some(queued.position),
         _ => None,
@@ -49,7 +49,7 @@ fn positions_are_exact_after_a_restart() {
                 owner: number.to_string().into(),
                 token: None,
                 request_id: Some(request_id(number)),
-                outcome: Outcome::default(),
+                ..Unlock::default()
             }));
             expected.remove(position);
             expected.push(number + WAITERS);

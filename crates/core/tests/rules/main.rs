@@ -20,7 +20,7 @@ mod manual;
 mod model;
 mod model_comparison;
 mod operations;
-mod options;
+
 mod partitions;
 mod promises;
 mod revokes;

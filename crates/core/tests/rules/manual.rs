@@ -5,7 +5,7 @@ use std::time::Duration;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
 use ticketlock_core::shard::ManualChange;
-use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, OutcomeStatus, StreamKind};
+use ticketlock_core::types::{LockSpec, OnDisconnect, OutcomeStatus, StreamKind};
 
 use crate::harness::{ShardHarness, request};
 
@@ -16,16 +16,16 @@ pub fn take_by_hand(harness: &mut ShardHarness, key: &str, owner: &str, left: Du
     let spec = LockSpec {
         wait_timeout: Some(left),
         on_disconnect: OnDisconnect::Lease,
-        client: Some(LockSpec::MANUAL_CLIENT.into()),
+        is_manual: true,
         ..LockSpec::exclusive(key, owner)
     };
-    harness.apply(Command::Lock(Box::new(LockRequest::new(spec, left))));
+    harness.apply(Command::Lock(LockRequest::new(spec, left)));
 }
 
 pub fn lock(harness: &mut ShardHarness, key: &str, owner: &str) {
     let mut request = request(LockSpec::exclusive(key, owner));
     request.stream = Some(harness.new_stream(StreamKind::Plain));
-    harness.apply(Command::Lock(Box::new(request)));
+    harness.apply(Command::Lock(request));
 }
 
 /// Lets time pass, and returns the owners of the holder and the waiters.
@@ -43,8 +43,7 @@ pub fn unlock(harness: &mut ShardHarness) {
         key: "k".into(),
         owner: "".into(),
         token: Some(token),
-        request_id: None,
-        outcome: Outcome::default(),
+        ..Unlock::default()
     }));
 }
 
@@ -76,6 +75,7 @@ fn clients_can_neither_unlock_nor_shorten_it() {
         owner: "".into(),
         token,
         ttl: Some(MOMENT),
+        ..Renew::default()
     }));
     lock(&mut harness, "k", "ops");
     assert_eq!(owners_after(&mut harness, HOUR - MOMENT), "[ops] ops");

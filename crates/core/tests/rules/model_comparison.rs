@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::command::{Command, ForceReply, Refusal, Reply, TryReply, UnlockReply};
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{Availability, Event};
+use ticketlock_core::command::{Command, ForceReply, Refusal, Released, Reply, TryReply, UnlockReply};
+use ticketlock_core::output::{Availability, Event, Refused};
 use ticketlock_core::types::{LostReason, Token};
 
 use crate::harness::{SentEvent, ShardHarness};
@@ -126,12 +125,11 @@ impl Comparison {
         }
     }
 
-    fn apply_to_model(&mut self, command: &WithOptions<Command>) -> ModelReply {
+    fn apply_to_model(&mut self, command: &Command) -> ModelReply {
         let grant = |token: Option<Token>| token.map(|token| self.tokens[&token]);
-        let options = command.options.clone();
-        match &command.request {
-            Command::Lock(request) => self.model.lock(&request.clone().with(options)),
-            Command::TryLock(request) => self.model.try_lock(&request.clone().with(options)),
+        match command {
+            Command::Lock(request) => self.model.lock(request),
+            Command::TryLock(request) => self.model.try_lock(request),
             Command::Unlock(unlock) => {
                 let grant = grant(unlock.token);
                 self.model.unlock(unlock, grant)
@@ -141,7 +139,9 @@ impl Comparison {
                 let renew = &renewals[0];
                 self.model.renew(renew, self.tokens[&renew.token], false)
             }
-            Command::Reattach(_) => unreachable!("the random operations do not contain this command"),
+            Command::Reattach(_) | Command::FireTimers => {
+                unreachable!("the random operations do not contain this command")
+            }
             Command::Detach { stream, cause, .. } => self.model.detach(*stream, *cause),
             Command::CancelTicket { .. } => unreachable!("the random operations do not contain this command"),
             Command::ForceUnlock {
@@ -193,12 +193,12 @@ impl Comparison {
             Reply::TryLock(Ok(TryReply::Granted(granted))) => ModelReply::Granted {
                 grant: self.grant_index(granted.token),
             },
-            Reply::TryLock(Ok(TryReply::Refused { reason, .. })) => ModelReply::Refused(reason),
-            Reply::Unlock(Ok(UnlockReply::Released { claims })) => ModelReply::Released {
+            Reply::TryLock(Ok(TryReply::Refused(Refused { reason, .. }))) => ModelReply::Refused(reason),
+            Reply::Unlock(Ok(UnlockReply::Released(Released { claims, .. }))) => ModelReply::Released {
                 claims: claims as usize,
             },
             Reply::Unlock(Ok(UnlockReply::Cancelled)) => ModelReply::Cancelled,
-            Reply::Unlock(Ok(UnlockReply::AlreadyReleased { ended_by })) => ModelReply::AlreadyReleased(ended_by),
+            Reply::Unlock(Ok(UnlockReply::AlreadyReleased { ended_by, .. })) => ModelReply::AlreadyReleased(ended_by),
             Reply::Unlock(Ok(UnlockReply::NotFound)) => ModelReply::NotFound,
             Reply::Unlock(Ok(UnlockReply::LockByOther)) => ModelReply::LockByOther,
             Reply::Lock(Err(refusal)) | Reply::TryLock(Err(refusal)) | Reply::Unlock(Err(refusal)) => denied(refusal),
@@ -250,7 +250,7 @@ impl Comparison {
                 grant: self.grant_index(token),
                 reason,
             },
-            Event::Refused { reason, .. } => ModelEvent::Refused(reason),
+            Event::Refused(Refused { reason, .. }) => ModelEvent::Refused(reason),
             Event::Unlocked => ModelEvent::Unlocked,
             Event::Superseded => ModelEvent::Superseded,
             Event::Contended { .. } | Event::Expiring { .. } | Event::RevokeRequested { .. } => return None,
@@ -305,8 +305,7 @@ impl Comparison {
         let slots = Vec::from_iter(view.holders.iter().map(|holder| holder.permit_slot));
         assert_eq!(slots, self.model.slots_held(key), "the slots of {key}");
         if let Some(pool) = shard.pool_view(key, |_, _| false, 0, self.harness.now) {
-            let members = shard.details_of_view(&view).members;
-            let names = Vec::from_iter(members.into_iter().map(|(_, names)| names));
+            let names = Vec::from_iter(view.holders.into_iter().map(|holder| holder.members));
             assert_eq!(names, self.model.members_held(key), "the members of {key}");
             assert_eq!(
                 pool.available,

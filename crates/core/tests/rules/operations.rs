@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Refusal, Renew, Reply, TryReply, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::job::Job;
-use ticketlock_core::options::WithOptions;
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::Availability;
 use ticketlock_core::types::{
     DetachCause, EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner, Stream,
@@ -328,7 +328,7 @@ impl RandomRequest {
 /// The result of an [`Operation`].
 pub enum OperationResult {
     /// The command, its reply, and the events that were sent.
-    Command(Box<WithOptions<Command>>, Reply, Vec<SentEvent>),
+    Command(Command, Reply, Vec<SentEvent>),
     /// The time of each deadline that has passed, and the events that were sent then.
     Deadlines(Vec<(Time, Vec<SentEvent>)>),
     /// The command of an operator, the reason if it had no effect, and the events that were sent.
@@ -374,37 +374,38 @@ impl Operation {
             Self::TryIfFree { key } => return try_if_free(harness, KEYS[*key]),
             _ => self.command(harness, number),
         };
-        let Some(command) = command else {
+        let Some(mut command) = command else {
             return OperationResult::NoTarget;
         };
 
-        let mut command = WithOptions::from(command);
-        if let Self::Lock(request) | Self::TryLock(request) = self {
-            command.options.job = request.job(matches!(self, Self::Lock(_)));
-            command.options.kept_by = request.kept_by;
-            command.options.outlives_stream = request.outlives_stream;
+        if let Self::Lock(request) | Self::TryLock(request) = self
+            && let Command::Lock(lock) | Command::TryLock(lock) = &mut command
+        {
+            lock.options.job = request.job(matches!(self, Self::Lock(_)));
+            lock.options.kept_by = request.kept_by;
+            lock.options.outlives_stream = request.outlives_stream;
         }
 
         // The shard first handles the timers that are due. The model does the same.
         let (reply, sent) = harness.apply(command.clone());
-        OperationResult::Command(Box::new(command), reply, sent)
+        OperationResult::Command(command, reply, sent)
     }
 
     fn command(&self, harness: &mut ShardHarness, number: u64) -> Option<Command> {
         Some(match self {
             Self::Lock(request) => {
                 let stream = harness.new_stream(request.stream_kind);
-                Command::Lock(Box::new(LockRequest {
+                Command::Lock(LockRequest {
                     stream: Some(stream),
                     ..request.to_lock_request(number)
-                }))
+                })
             }
             Self::TryLock(request) => {
                 let mut request = request.to_lock_request(number);
                 let spec = Arc::make_mut(&mut request.spec);
                 spec.on_disconnect = OnDisconnect::Lease;
                 spec.newest = false;
-                Command::TryLock(Box::new(request))
+                Command::TryLock(request)
             }
             Self::Unlock { grant, .. } | Self::Renew { grant, .. } | Self::ForceUnlock { grant } => {
                 let index = harness.grants.len().checked_sub(1 + grant)?;
@@ -447,6 +448,7 @@ impl Operation {
                         status,
                         ..Outcome::default()
                     },
+                    ..Unlock::default()
                 })
             }
             Self::Renew { ttl, is_heartbeat, .. } => {
@@ -455,6 +457,7 @@ impl Operation {
                     owner: grant.owner,
                     token: grant.token,
                     ttl: ttl.map(|ttl| Duration::from_millis(u64::from(ttl)) + Duration::from_nanos(number * 8 + 6)),
+                    ..Renew::default()
                 };
                 if *is_heartbeat {
                     Command::Heartbeat(vec![renew])
@@ -487,7 +490,7 @@ fn try_if_free(harness: &mut ShardHarness, key: &str) -> OperationResult {
     }
 
     let availability = harness.availability(key);
-    let command = Command::TryLock(Box::new(LockRequest::new(spec, Duration::from_millis(300))));
+    let command = Command::TryLock(LockRequest::new(spec, Duration::from_millis(300)));
     let (reply, sent) = harness.apply(command.clone());
 
     // Disconnected clients are no obstacle, but they can fill the queue.
@@ -499,7 +502,7 @@ fn try_if_free(harness: &mut ShardHarness, key: &str) -> OperationResult {
             "{availability:?}, but {reply:?}"
         );
     }
-    OperationResult::Command(Box::new(command.into()), reply, sent)
+    OperationResult::Command(command, reply, sent)
 }
 
 fn restart_shard(harness: &mut ShardHarness) {
@@ -515,6 +518,7 @@ fn restart_shard(harness: &mut ShardHarness) {
                 kind: StreamKind::Plain,
             },
             events: EventOptions::default(),
+            options: LockOptions::default(),
         };
         if let (Reply::Reattach(true), _) = harness.apply(Command::Reattach(reattach)) {
             harness.streams.insert(id, (key, ticket));

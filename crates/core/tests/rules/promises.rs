@@ -10,7 +10,6 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply, UnlockReply};
-use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::record::TicketRecord;
 use ticketlock_core::types::{
@@ -131,7 +130,7 @@ impl Ledger {
 
         let mut is_released_by_disconnect = false;
         match (&result, operation) {
-            (OperationResult::Command(command, reply, _), _) => match (&command.request, reply) {
+            (OperationResult::Command(command, reply, _), _) => match (command, reply) {
                 (Command::Detach { stream, cause, .. }, _) => is_released_by_disconnect = self.detach(*stream, *cause),
                 _ => self.note_reply(command, reply),
             },
@@ -147,9 +146,9 @@ impl Ledger {
         }
     }
 
-    fn note_reply(&mut self, command: &WithOptions<Command>, reply: &Reply) {
-        match (&command.request, reply) {
-            (Command::Lock(request), Reply::Lock(Ok(Some(_)))) => self.attach(request, &command.options),
+    fn note_reply(&mut self, command: &Command, reply: &Reply) {
+        match (command, reply) {
+            (Command::Lock(request), Reply::Lock(Ok(Some(_)))) => self.attach(request),
             (Command::TryLock(request), Reply::TryLock(Ok(TryReply::Granted(granted)))) => {
                 let claim = Claim::of(request);
                 let lasts_with_stream = |open: &Attachment| open.claim == claim && !open.promises_lease();
@@ -159,7 +158,7 @@ impl Ledger {
             }
             (Command::Renew(renew), Reply::Renew(left)) => self.note_renewal(renew, *left),
             (Command::Heartbeat(renewals), Reply::Heartbeat(leases)) => self.note_renewal(&renewals[0], leases[0]),
-            (Command::Unlock(unlock), Reply::Unlock(Ok(UnlockReply::Released { .. }))) => self.waive(&Claim {
+            (Command::Unlock(unlock), Reply::Unlock(Ok(UnlockReply::Released(_)))) => self.waive(&Claim {
                 key: Arc::clone(&unlock.key),
                 owner: Arc::clone(&unlock.owner),
                 request_id: unlock.request_id,
@@ -169,15 +168,15 @@ impl Ledger {
         }
     }
 
-    fn attach(&mut self, request: &LockRequest, options: &RequestOptions) {
+    fn attach(&mut self, request: &LockRequest) {
         let claim = Claim::of(request);
         let stream = request.stream.unwrap();
         let attachment = Attachment {
             claim: claim.clone(),
             on_disconnect: self.first_spec(&request.spec).on_disconnect,
             kind: stream.kind,
-            kept_by: options.kept_by,
-            outlives_stream: options.outlives_stream,
+            kept_by: request.options.kept_by,
+            outlives_stream: request.options.outlives_stream,
             token: None,
             max_hold_end: Time::NEVER,
         };

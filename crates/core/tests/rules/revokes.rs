@@ -59,7 +59,7 @@ fn the_deadline_does_not_shorten_min_hold() {
             ..LockSpec::exclusive("k", "ann")
         });
         first.stream = Some(harness.new_stream(StreamKind::Plain));
-        harness.apply(Command::Lock(Box::new(first)));
+        harness.apply(Command::Lock(first));
         lock(&mut harness, "k", "bob");
         let token = harness.grants[0].token;
         harness.request_revoke("k", token, SECOND);

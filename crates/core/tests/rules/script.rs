@@ -35,13 +35,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::{Command, LockRequest, Reattach, Renew, Reply, Unlock};
-use ticketlock_core::output::Obstacle;
-use ticketlock_core::types::{DetachCause, OnDisconnect, RefusedReason, Stream, StreamKind, TicketId, Token};
+use ticketlock_core::command::{Command, LockRequest, Reattach, Removal, Renew, Reply, Unlock};
+use ticketlock_core::control::Notice;
+use ticketlock_core::options::LockOptions;
+use ticketlock_core::types::{DetachCause, OnDisconnect, Stream, StreamKind, TicketId, Token};
 
-use crate::harness::{SentEvent, ShardHarness, request_id};
+use crate::harness::{SentEvent, ShardHarness, is_done, request_id};
 use crate::script_arguments::{Arguments, control, duration, lock_request, outcome, with_options};
-use crate::script_texts::{details_text, event_text, reply_text, run_text, skip_text};
+use crate::script_texts::{event_text, reply_text, run_text, skip_text};
 
 /// The results in all scripts match those of the shard.
 #[test]
@@ -152,7 +153,7 @@ impl ExampleRunner {
             "try" => {
                 let mut request = lock_request(name, &options);
                 Arc::make_mut(&mut request.spec).on_disconnect = OnDisconnect::Lease;
-                Command::TryLock(Box::new(request))
+                Command::TryLock(request)
             }
             "unlock" => Command::Unlock(Unlock {
                 key,
@@ -160,6 +161,7 @@ impl ExampleRunner {
                 token: options.number("token").map(Token),
                 request_id: options.number("id").map(|id| request_id(id as u8)),
                 outcome: outcome(&options),
+                ..Unlock::default()
             }),
             "renew" | "ack" | "beat" => {
                 let renew = Renew {
@@ -167,6 +169,7 @@ impl ExampleRunner {
                     owner: caller,
                     token: Token(options.number("token").unwrap()),
                     ttl: options.duration("ttl"),
+                    ..Renew::default()
                 };
                 if command_name == "beat" {
                     Command::Heartbeat(vec![renew])
@@ -186,11 +189,7 @@ impl ExampleRunner {
             "cancel" => Command::CancelTicket {
                 key,
                 ticket: TicketId(options.number("ticket").unwrap()),
-                reason: RefusedReason::Revoked,
-                by: Obstacle::Operator {
-                    by: Arc::from("op"),
-                    message: owner,
-                },
+                by: Removal::Operator(Notice::new(Arc::from("op"), owner)),
             },
             "freeze" | "thaw" | "promote" | "pool" | "forget" => {
                 let (refusal, sent) = control(command_name, name, key, &options).run(&mut self.harness);
@@ -277,7 +276,7 @@ impl ExampleRunner {
             ..lock_request(name, options)
         };
         self.requests.insert(name.to_owned(), request.clone());
-        Command::Lock(Box::new(request))
+        Command::Lock(request)
     }
 
     fn detach(&mut self, name: &str, cause: DetachCause) -> Command {
@@ -306,6 +305,7 @@ impl ExampleRunner {
             request_id: request.spec.request_id,
             stream: self.streams[name],
             events: request.events,
+            options: LockOptions::default(),
         };
         let (reply, sent) = self.harness.apply(Command::Reattach(reattach));
         let found = reply == Reply::Reattach(true);
@@ -315,14 +315,13 @@ impl ExampleRunner {
     }
 
     fn event_lines(&mut self, sent: Vec<SentEvent>) -> Vec<String> {
-        let text = |(stream, event): SentEvent| match self.harness.details.pop_front().unwrap() {
-            Some(details) if details.is_done => format!("{}: already done", self.names[&stream]),
-            details => format!(
-                "{}: {}{}",
-                self.names[&stream],
-                event_text(event),
-                details_text(details)
-            ),
+        let text = |(stream, event): SentEvent| {
+            let text = if is_done(&event) {
+                "already done".to_owned()
+            } else {
+                event_text(event)
+            };
+            format!("{}: {text}", self.names[&stream])
         };
         sent.into_iter().map(text).collect()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ticketlock_core::command::{Command, LockRequest};
 use ticketlock_core::control::{POOL_CAPACITY, PoolChange, Scope};
 use ticketlock_core::job::{Forget, Job};
-use ticketlock_core::options::WithOptions;
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::types::{EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner};
 
 use crate::control::{Control, notice};
@@ -84,23 +84,36 @@ pub fn outcome(options: &Arguments<'_>) -> Outcome {
     }
 }
 
-pub fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<Command> {
-    let mut command = WithOptions::from(command);
-    command.options.ack_patience = arguments.duration("patience").unwrap_or_default();
-    command.options.is_max_hold_reached = arguments.has("overtime");
-    command.options.is_stopped = arguments.has("stopped");
-    let mut job = Job::default();
-    job.once = arguments.0.get("once").map(|it| Arc::from(*it));
-    job.sequence = arguments.number("sequence");
-    command.options.job = (arguments.has("job") || job.has_conditions()).then(|| Arc::new(job));
-    command.options.outlives_stream = arguments.text("on", "release") != "release";
-    command.options.leaves_queue_at = arguments.duration("leave").map(|time| START.after(time));
-    command.options.kept_by = match arguments.text("kept", "") {
-        "grace" => KeptBy::Grace,
-        "nothing" => KeptBy::Nothing,
-        _ => KeptBy::StreamAndGrace,
-    };
+pub fn with_options(mut command: Command, arguments: &Arguments<'_>) -> Command {
+    match &mut command {
+        Command::Lock(request) | Command::TryLock(request) => request.options = lock_options(arguments),
+        Command::Unlock(unlock) => {
+            unlock.is_max_hold_reached = arguments.has("overtime");
+            unlock.is_stopped = arguments.has("stopped");
+            unlock.is_abandoned = unlock.outcome.status == OutcomeStatus::Lost;
+        }
+        _ => {}
+    }
     command
+}
+
+fn lock_options(arguments: &Arguments<'_>) -> LockOptions {
+    let job = Job {
+        once: arguments.0.get("once").map(|it| Arc::from(*it)),
+        sequence: arguments.number("sequence"),
+    };
+    LockOptions {
+        ack_patience: arguments.duration("patience").unwrap_or_default(),
+        job: (arguments.has("job") || job.has_conditions()).then(|| Arc::new(job)),
+        outlives_stream: arguments.text("on", "release") != "release",
+        leaves_queue_at: arguments.duration("leave").map(|time| START.after(time)),
+        kept_by: match arguments.text("kept", "") {
+            "grace" => KeptBy::Grace,
+            "nothing" => KeptBy::Nothing,
+            _ => KeptBy::StreamAndGrace,
+        },
+        ..LockOptions::default()
+    }
 }
 
 pub fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {

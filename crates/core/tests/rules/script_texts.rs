@@ -1,20 +1,22 @@
 //! The replies, events and records as the scripts show them.
 
 use ticketlock_core::cause::Cause;
-use ticketlock_core::command::{Reply, TryReply};
+use ticketlock_core::command::{Reply, TryReply, UnlockReply};
 use ticketlock_core::job::{Job, Run, Skip};
-use ticketlock_core::output::{EffectDetails, Event, Obstacle};
+use ticketlock_core::output::{Event, Obstacle, Refused, WaitReason};
 use ticketlock_core::types::{Outcome, OutcomeStatus};
 
 pub fn reply_text(reply: Reply) -> Option<String> {
     Some(match reply {
         Reply::Lock(Ok(_)) | Reply::Done => return None,
         Reply::TryLock(Ok(TryReply::Granted(granted))) => format!("-> {}", event_text(Event::Granted(granted))),
-        Reply::TryLock(Ok(TryReply::Refused { reason, obstacle })) => {
-            format!("-> refused {reason:?}{}", obstacle_text(obstacle))
-        }
+        Reply::TryLock(Ok(TryReply::Refused(refused))) => format!("-> {}", refusal_text(refused)),
         Reply::Lock(Err(refusal)) | Reply::TryLock(Err(refusal)) | Reply::Unlock(Err(refusal)) => {
             format!("-> error {refusal:?}")
+        }
+        Reply::Unlock(Ok(UnlockReply::Released(released))) => format!("-> Released {{ claims: {} }}", released.claims),
+        Reply::Unlock(Ok(UnlockReply::AlreadyReleased { ended_by, .. })) => {
+            format!("-> AlreadyReleased {{ ended_by: {ended_by:?} }}")
         }
         Reply::Unlock(Ok(reply)) => format!("-> {reply:?}"),
         Reply::Reattach(found) => format!("-> {found}"),
@@ -37,13 +39,13 @@ fn obstacle_text(obstacle: Option<Obstacle>) -> String {
     }
 }
 
-pub fn details_text(details: Option<EffectDetails>) -> String {
-    let details = details.unwrap_or_default();
-    assert_eq!(details.member.as_ref(), details.members.first());
-    let member = details.member.map(|_| format!(" member={}", details.members.join(",")));
-    let freeze = details.freeze.map(|it| format!(" frozen={:?}", it.freeze.scope.prefix));
-    let promotion = details.promotion.map(|it| format!(" promoted={}", it.owner));
-    [member, freeze, promotion].into_iter().flatten().collect()
+fn refusal_text(refused: Refused) -> String {
+    let explanation = match refused.cause.as_deref() {
+        Some(Cause::Replaced(winner)) => format!(" by {}: {}", winner.owner, winner.describe()),
+        Some(Cause::Cancelled(notice)) => format!(" by {}: {}", notice.by, notice.reason),
+        _ => obstacle_text(refused.obstacle),
+    };
+    format!("refused {:?}{explanation}", refused.reason)
 }
 
 pub fn run_text(run: &Run) -> String {
@@ -97,9 +99,17 @@ pub fn event_text(event: Event) -> String {
     match event {
         Event::Queued(queued) => {
             let eta = queued.eta.map(|eta| format!(" eta={eta:?}")).unwrap_or_default();
+            let reason = match queued.reason {
+                WaitReason::Frozen(active) => format!("frozen={:?}", active.freeze.scope.prefix),
+                reason => format!("{reason:?}"),
+            };
+            let promotion = queued
+                .promotion
+                .map(|it| format!(" promoted={}", it.owner))
+                .unwrap_or_default();
             format!(
-                "queued position={} holders={} {:?}{eta}",
-                queued.position, queued.holders, queued.reason
+                "queued position={} holders={} {reason}{eta}{promotion}",
+                queued.position, queued.holders
             )
         }
         Event::Granted(granted) => {
@@ -124,13 +134,15 @@ pub fn event_text(event: Event) -> String {
             add(left.is_some(), format!("max={:?}", left.unwrap_or_default()));
             let slot = granted.permit_slot;
             add(slot.is_some(), format!("slot={}", slot.unwrap_or_default()));
+            let members = granted.members.unwrap_or_default();
+            add(!members.is_empty(), format!("member={}", members.join(",")));
             text
         }
         Event::Contended { waiters } => format!("contended waiters={waiters}"),
         Event::Expiring { left } => format!("expiring left={left:?}"),
         Event::RevokeRequested { left, by, message } => format!("revoke-requested left={left:?} by {by}: {message}"),
         Event::Lost { token, reason } => format!("lost token={token} {reason:?}"),
-        Event::Refused { reason, obstacle } => format!("refused {reason:?}{}", obstacle_text(obstacle)),
+        Event::Refused(refused) => refusal_text(refused),
         Event::Unlocked => "unlocked".to_owned(),
         Event::Superseded => "superseded".to_owned(),
     }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Unlock};
-use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::options::LockOptions;
+use ticketlock_core::output::Event;
 use ticketlock_core::session::ClientSession;
-use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, Outcome, StreamId, StreamKind, Time};
+use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, StreamId, StreamKind, Time};
 
 use crate::harness::{ShardHarness, request, request_id};
 
@@ -16,8 +17,6 @@ const TTL: Duration = Duration::from_secs(30);
 /// The defaults of `ack_timeout` and `away_wait`.
 const SECOND: Duration = Duration::from_secs(1);
 const MOMENT: Duration = Duration::from_millis(1);
-
-type Request = WithOptions<LockRequest>;
 
 /// The key `k`, which request 0 holds at first.
 struct Key(ShardHarness);
@@ -37,33 +36,39 @@ impl Key {
         self.lock_with(number, session, |_| {})
     }
 
-    fn lock_with(&mut self, number: u8, session: &Arc<ClientSession>, change: fn(&mut Request)) -> StreamId {
+    fn lock_with(&mut self, number: u8, session: &Arc<ClientSession>, change: fn(&mut LockRequest)) -> StreamId {
         let spec = LockSpec {
             request_id: Some(request_id(number)),
             on_disconnect: OnDisconnect::Grace(SECOND * 10),
             ..LockSpec::exclusive("k", number.to_string())
         };
-        let mut options = RequestOptions::default();
+        let mut options = LockOptions::default();
         options.session = Some(Arc::clone(session));
         let stream = self.0.new_stream(StreamKind::Session);
-        let mut request = request(spec).with(options);
+        let mut request = LockRequest {
+            options,
+            ..request(spec)
+        };
         request.stream = Some(stream);
         change(&mut request);
-        self.0.apply(request.map(|request| Command::Lock(Box::new(request))));
+        self.0.apply(Command::Lock(request));
         stream.id
     }
 
     /// Returns true if the unlock causes a final grant.
     fn unlock(&mut self, number: u8) -> bool {
-        self.0.details.clear();
+        self.0.sent.clear();
         self.0.apply(Command::Unlock(Unlock {
             key: "k".into(),
             owner: number.to_string().into(),
             token: None,
             request_id: Some(request_id(number)),
-            outcome: Outcome::default(),
+            ..Unlock::default()
         }));
-        self.0.details.iter().flatten().any(|details| details.is_final_grant)
+        self.0
+            .sent
+            .iter()
+            .any(|event| matches!(event, Event::Granted(granted) if granted.is_final))
     }
 
     fn close(&mut self, stream: StreamId) {
@@ -99,7 +104,7 @@ fn a_final_grant_keeps_its_lease_through_silence_a_disconnect_and_a_recovery() {
 
 #[test]
 fn the_longer_a_dead_waiter_would_block_the_more_recent_its_latest_message_must_be() {
-    let check = |change: fn(&mut Request), silence_max: Duration| {
+    let check = |change: fn(&mut LockRequest), silence_max: Duration| {
         for silence in [silence_max, silence_max + MOMENT] {
             let mut key = Key::new();
             let session = key.session(1);
@@ -114,7 +119,7 @@ fn the_longer_a_dead_waiter_would_block_the_more_recent_its_latest_message_must_
     check(|it| it.ttl = SECOND * 10 + MOMENT, MOMENT * 20);
     check(|it| it.ttl = SECOND * 10, SECOND);
     check(|it| Arc::make_mut(&mut it.spec).max_hold = Some(SECOND * 10), SECOND);
-    let long_grace = |it: &mut Request| {
+    let long_grace = |it: &mut LockRequest| {
         it.ttl = SECOND * 10;
         Arc::make_mut(&mut it.spec).on_disconnect = OnDisconnect::Grace(TTL);
     };
@@ -125,7 +130,7 @@ fn the_longer_a_dead_waiter_would_block_the_more_recent_its_latest_message_must_
 
 #[test]
 fn all_other_grants_are_withdrawn_without_an_acknowledgement() {
-    let changes: [fn(&mut Request); 9] = [
+    let changes: [fn(&mut LockRequest); 9] = [
         |it| it.options.session.as_ref().unwrap().close(),
         |it| it.options.session = Some(Arc::new(ClientSession::new(1, false, Time::NEVER))),
         |it| it.options.job = Some(Arc::default()),

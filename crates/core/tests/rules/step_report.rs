@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ticketlock_core::output::{Effect, EffectDetails, Event, Granted, KeyDetails, KeyEvent, KeyView};
+use ticketlock_core::output::{Effect, Event, Granted, KeyEvent, KeyView};
 use ticketlock_core::record::{Records, TicketRecord};
 use ticketlock_core::types::{StreamId, TicketId, Time};
 use ticketlock_core::{Shard, Step};
@@ -19,7 +19,7 @@ pub struct StepReport {
     /// The tickets whose `Granted` event was marked as final.
     pub final_grants: BTreeSet<TicketId>,
     pub turn_notices: Vec<StreamId>,
-    pub keys: Vec<(KeyView, KeyDetails)>,
+    pub keys: Vec<KeyView>,
     pub records: BTreeMap<TicketId, TicketRecord>,
 }
 
@@ -33,7 +33,7 @@ impl StepReport {
         }
     }
 
-    pub fn add_effect(&mut self, effect: &Effect, details: Option<&EffectDetails>) {
+    pub fn add_effect(&mut self, effect: &Effect) {
         match effect {
             Effect::Publish(event) => self.events.push(event.clone()),
             Effect::Push {
@@ -42,7 +42,7 @@ impl StepReport {
                 event: Event::Granted(granted),
             } => {
                 self.grants.push((*stream, granted.clone()));
-                if details.is_some_and(|details| details.is_final_grant) {
+                if granted.is_final {
                     self.final_grants.insert(*ticket);
                 }
             }
@@ -51,10 +51,7 @@ impl StepReport {
     }
 
     pub fn add_state(&mut self, shard: &Shard, records: &Records) {
-        for view in shard.list("", None, 1_000, 1_000, self.now) {
-            let details = shard.details_of_view(&view);
-            self.keys.push((view, details));
-        }
+        self.keys = shard.list("", None, 1_000, 1_000, self.now);
         for record in &records.tickets {
             self.records.insert(record.ticket, record.clone());
         }
@@ -68,7 +65,7 @@ impl StepReport {
 
     /// Returns the time until the ticket's grant is withdrawn, or `None` if it needs no acknowledgment.
     pub fn withdrawn_in(&self, ticket: TicketId) -> Option<Duration> {
-        let mut details = self.keys.iter().map(|(_, details)| details);
-        details.find_map(|details| details.unacknowledged_grants.get(&ticket).copied())
+        let mut holders = self.keys.iter().flat_map(|view| &view.holders);
+        holders.find(|holder| holder.ticket == ticket)?.withdrawn_in
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
-use ticketlock_core::options::RequestOptions;
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::record::{ActivePeriod, Change, Records};
-use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, SameOwner, StreamKind, Time, Token};
+use ticketlock_core::types::{LockSpec, OnDisconnect, SameOwner, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
 
 use crate::harness::{ShardHarness, request, request_id, store_change};
@@ -29,7 +29,7 @@ fn spec(client: u8) -> LockSpec {
 
 fn lock(harness: &mut ShardHarness, mut request: LockRequest, kind: StreamKind) -> Command {
     request.stream = Some(harness.new_stream(kind));
-    Command::Lock(Box::new(request))
+    Command::Lock(request)
 }
 
 fn unlock(client: u8) -> Command {
@@ -38,7 +38,7 @@ fn unlock(client: u8) -> Command {
         owner: spec(client).owner,
         token: None,
         request_id: Some(request_id(client)),
-        outcome: Outcome::default(),
+        ..Unlock::default()
     })
 }
 
@@ -47,7 +47,7 @@ fn renewal(token: Token) -> Renew {
         key: "k".into(),
         owner: "".into(),
         token,
-        ttl: None,
+        ..Renew::default()
     }
 }
 
@@ -59,10 +59,10 @@ fn presuming_harness() -> ShardHarness {
 
 /// Sends a request as a job on a new stream.
 fn request_job(harness: &mut ShardHarness, mut request: LockRequest, kind: StreamKind) {
-    let mut options = RequestOptions::default();
+    let mut options = LockOptions::default();
     options.job = Some(Arc::default());
     request.stream = Some(harness.new_stream(kind));
-    harness.apply(request.with(options).map(|request| Command::Lock(Box::new(request))));
+    harness.apply(Command::Lock(LockRequest { options, ..request }));
 }
 
 /// Grants the lock to `waiter` after a wait, and returns its token.
@@ -232,7 +232,7 @@ impl SlowShard {
                 for change in self.commits.pop_front().unwrap_or_default() {
                     store_change(&mut harness.records, change);
                 }
-                harness.shard.release_next(&mut self.pending, || now, drop);
+                harness.shard.release(&mut self.pending, || now, drop);
             }
             Action::Wait => harness.now = now.after(SECOND * 2 / 3),
             Action::Restart => {
@@ -246,9 +246,7 @@ impl SlowShard {
     }
 
     fn apply(&mut self, command: Command) {
-        self.harness
-            .shard
-            .apply_into(Some(command), self.harness.now, &mut self.pending);
+        self.harness.shard.apply(command, self.harness.now, &mut self.pending);
         let (changes, _extras) = self.pending.take_changes(self.pending.changes.len());
         self.commits.push_back(changes);
     }
@@ -265,7 +263,7 @@ impl SlowShard {
 
             let mut shard = recover(&mut records, now);
             while let Some(deadline) = shard.next_deadline().filter(|deadline| *deadline <= last_moment) {
-                shard.expire_due(deadline);
+                shard.apply(Command::FireTimers, deadline, &mut Step::default());
             }
             assert_eq!(holder(&shard, last_moment), Some(token), "with {stored} further steps");
         }

@@ -41,7 +41,7 @@ proptest! {
             prop_assert_eq!(survey.totals.waiters, views.iter().map(|it| it.waiters_total).sum::<u64>());
         }
         if survey.are_lists_exact {
-            let holds = views.iter().map(|it| &it.holders[0]).filter(|it| !it.spec.is_manual());
+            let holds = views.iter().map(|it| &it.holders[0]).filter(|it| !it.spec.is_manual);
             prop_assert_eq!(longest(survey.holds.iter().map(|it| it.0)), longest(holds.map(|it| it.held)));
             let waits = views.iter().flat_map(|it| &it.waiters);
             prop_assert_eq!(longest(survey.waits.iter().map(|it| it.0)), longest(waits.map(|it| it.waited)));

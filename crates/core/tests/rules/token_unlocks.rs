@@ -3,38 +3,39 @@
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock, UnlockReply};
-use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{Event, UnlockDetails};
-use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, RefusedReason, SameOwner, StreamKind, Token};
+use ticketlock_core::command::{Command, LockRequest, Released, Renew, Reply, Unlock, UnlockReply};
+use ticketlock_core::options::LockOptions;
+use ticketlock_core::output::{Event, Refused};
+use ticketlock_core::types::{LockSpec, OnDisconnect, RefusedReason, SameOwner, StreamKind, Token};
 
 use crate::harness::{ShardHarness, request_id};
 
 const TTL: Duration = Duration::from_secs(600);
 const SECOND: Duration = Duration::from_secs(1);
-const RELEASED: UnlockReply = UnlockReply::Released { claims: 0 };
-const ALREADY_RELEASED: UnlockReply = UnlockReply::AlreadyReleased { ended_by: None };
 
 /// Returns the request of a client that tells when it detaches its lock.
-fn request(owner: &str, id: u8) -> WithOptions<LockRequest> {
+fn request(owner: &str, id: u8) -> LockRequest {
     let mut spec = LockSpec::exclusive("k", owner);
     spec.request_id = Some(request_id(id));
     spec.on_disconnect = OnDisconnect::Lease;
     spec.same_owner = SameOwner::Reenter;
-    let mut options = RequestOptions::default();
+    let mut options = LockOptions::default();
     options.reports_detach = true;
-    LockRequest::new(spec, TTL).with(options)
+    LockRequest {
+        options,
+        ..LockRequest::new(spec, TTL)
+    }
 }
 
 /// Sends a request on a new stream, and returns the last event of its step.
-fn send(harness: &mut ShardHarness, mut request: WithOptions<LockRequest>, kind: StreamKind) -> Event {
+fn send(harness: &mut ShardHarness, mut request: LockRequest, kind: StreamKind) -> Event {
     request.stream = Some(harness.new_stream(kind));
-    let (_, mut sent) = harness.apply(request.map(|request| Command::Lock(Box::new(request))));
+    let (_, mut sent) = harness.apply(Command::Lock(request));
     let (_, event) = sent.pop().unwrap();
     event
 }
 
-fn take(harness: &mut ShardHarness, request: WithOptions<LockRequest>) -> Token {
+fn take(harness: &mut ShardHarness, request: LockRequest) -> Token {
     match send(harness, request, StreamKind::Session) {
         Event::Granted(granted) => granted.token,
         other => panic!("{other:?}"),
@@ -49,49 +50,62 @@ fn held() -> (ShardHarness, Token) {
 }
 
 fn detach(harness: &mut ShardHarness, token: Token) {
-    let mut renew = WithOptions::from(Renew {
+    let mut renew = Renew {
         key: "k".into(),
         owner: "".into(),
         token,
-        ttl: None,
-    });
-    renew.options.detaches = true;
-    let (reply, _) = harness.apply(renew.map(Command::Renew));
+        ..Renew::default()
+    };
+    renew.detaches = true;
+    let (reply, _) = harness.apply(Command::Renew(renew));
     assert_eq!(reply, Reply::Renew(Some(TTL)));
 }
 
-fn by_token(token: Token) -> WithOptions<Unlock> {
-    WithOptions::from(Unlock {
+fn by_token(token: Token) -> Unlock {
+    Unlock {
         key: "k".into(),
         owner: "".into(),
         token: Some(token),
-        request_id: None,
-        outcome: Outcome::default(),
-    })
+        ..Unlock::default()
+    }
 }
 
-fn by_holder(token: Token, id: u8) -> WithOptions<Unlock> {
+fn by_holder(token: Token, id: u8) -> Unlock {
     let mut unlock = by_token(token);
     unlock.request_id = Some(request_id(id));
     unlock
 }
 
 /// Returns what `ticketlock unlock` sends.
-fn by_command(token: Token, id: u8) -> WithOptions<Unlock> {
+fn by_command(token: Token, id: u8) -> Unlock {
     let mut unlock = by_token(token);
-    unlock.options.outcome_if_detached = true;
-    unlock.options.unlock_id = Some(request_id(id));
+    unlock.outcome_if_detached = true;
+    unlock.unlock_id = Some(request_id(id));
     unlock
 }
 
+/// Sends an unlock that must remove a claim.
 #[track_caller]
-fn check(harness: &mut ShardHarness, unlock: WithOptions<Unlock>, expected: UnlockReply) -> UnlockDetails {
-    let ((reply, details), _) = harness.change(|shard, now, step| {
-        let reply = shard.apply_with_options(unlock.map(Command::Unlock), now, step);
-        (reply, step.unlock_details())
-    });
-    assert_eq!(reply, Reply::Unlock(Ok(expected)));
-    details
+fn check_released(harness: &mut ShardHarness, unlock: Unlock, claims_left: u32) -> Released {
+    match harness.apply(Command::Unlock(unlock)) {
+        (Reply::Unlock(Ok(UnlockReply::Released(released))), _) if released.claims == claims_left => released,
+        (other, _) => panic!("{other:?}"),
+    }
+}
+
+/// Sends an unlock that must find its claim unlocked. Returns whether someone else has done that.
+#[track_caller]
+fn check_late(harness: &mut ShardHarness, unlock: Unlock) -> Option<bool> {
+    match harness.apply(Command::Unlock(unlock)) {
+        (
+            Reply::Unlock(Ok(UnlockReply::AlreadyReleased {
+                ended_by: None,
+                is_released_by_other,
+            })),
+            _,
+        ) => is_released_by_other,
+        (other, _) => panic!("{other:?}"),
+    }
 }
 
 #[test]
@@ -105,7 +119,7 @@ fn a_holder_is_at_work_until_it_detaches() {
             harness.restart();
         }
         assert_eq!(
-            check(&mut harness, by_command(token, 9), RELEASED).was_at_work,
+            check_released(&mut harness, by_command(token, 9), 0).was_at_work,
             !is_detached
         );
     }
@@ -117,7 +131,7 @@ fn a_late_retry_does_not_undo_a_detach() {
     detach(&mut harness, token);
     harness.restart();
     take(&mut harness, request("ann", 1));
-    assert!(!check(&mut harness, by_command(token, 9), RELEASED).was_at_work);
+    assert!(!check_released(&mut harness, by_command(token, 9), 0).was_at_work);
 }
 
 #[test]
@@ -125,10 +139,10 @@ fn a_request_that_has_waited_through_a_restart_is_at_work() {
     let (mut harness, first) = held();
     send(&mut harness, request("bob", 2), StreamKind::Session);
     harness.restart();
-    check(&mut harness, by_holder(first, 1), RELEASED);
+    check_released(&mut harness, by_holder(first, 1), 0);
     let token = take(&mut harness, request("bob", 2));
     harness.restart();
-    assert!(check(&mut harness, by_command(token, 9), RELEASED).was_at_work);
+    assert!(check_released(&mut harness, by_command(token, 9), 0).was_at_work);
 }
 
 #[test]
@@ -138,19 +152,14 @@ fn each_claim_has_its_own_state_and_its_own_unlock() {
         detach(&mut harness, token);
         take(&mut harness, request("ann", 2));
         harness.restart();
-        check(
-            &mut harness,
-            by_holder(token, leaving),
-            UnlockReply::Released { claims: 1 },
-        );
+        check_released(&mut harness, by_holder(token, leaving), 1);
         assert_eq!(
-            check(&mut harness, by_command(token, 9), RELEASED).was_at_work,
+            check_released(&mut harness, by_command(token, 9), 0).was_at_work,
             is_at_work
         );
 
         for id in [leaving, staying] {
-            let details = check(&mut harness, by_holder(token, id), ALREADY_RELEASED);
-            assert_eq!(details.is_released_by_other, Some(id == staying));
+            assert_eq!(check_late(&mut harness, by_holder(token, id)), Some(id == staying));
         }
     }
 }
@@ -159,7 +168,7 @@ fn each_claim_has_its_own_state_and_its_own_unlock() {
 fn only_the_detach_needs_a_sync() {
     let (mut harness, first) = held();
     harness.shard.set_unsynced_lease_max(TTL);
-    check(&mut harness, by_holder(first, 1), RELEASED);
+    check_released(&mut harness, by_holder(first, 1), 0);
     let token = take(&mut harness, request("ann", 2));
     assert!(!harness.needed_sync);
     detach(&mut harness, token);
@@ -169,11 +178,10 @@ fn only_the_detach_needs_a_sync() {
 #[test]
 fn a_holder_learns_of_another_unlock_for_longer_than_its_lease() {
     let (mut harness, token) = held();
-    check(&mut harness, by_token(token), RELEASED);
+    check_released(&mut harness, by_token(token), 0);
     harness.restart();
     harness.advance(TTL + Config::default().request_memory - SECOND, |_, _, _| {});
-    let details = check(&mut harness, by_holder(token, 1), ALREADY_RELEASED);
-    assert_eq!(details.is_released_by_other, Some(true));
+    assert_eq!(check_late(&mut harness, by_holder(token, 1)), Some(true));
 
     let mut resumed = request("ann", 1);
     resumed.attach_only = true;
@@ -181,10 +189,7 @@ fn a_holder_learns_of_another_unlock_for_longer_than_its_lease() {
         send(&mut harness, resumed.clone(), StreamKind::Session),
         Event::Unlocked
     );
-    let not_held = Event::Refused {
-        reason: RefusedReason::NotHeld,
-        obstacle: None,
-    };
+    let not_held = Event::Refused(Refused::new(RefusedReason::NotHeld));
     assert_eq!(send(&mut harness, resumed.clone(), StreamKind::Plain), not_held);
 
     harness.advance(SECOND, |_, _, _| {});
@@ -195,29 +200,26 @@ fn a_holder_learns_of_another_unlock_for_longer_than_its_lease() {
 #[test]
 fn a_repeated_unlock_gets_the_same_reply() {
     let (mut harness, token) = held();
-    check(&mut harness, by_command(token, 9), RELEASED);
+    check_released(&mut harness, by_command(token, 9), 0);
     harness.restart();
     take(&mut harness, request("bob", 2));
 
-    let details = check(&mut harness, by_command(token, 9), RELEASED);
-    assert!(details.is_repetition && details.was_at_work);
-    check(&mut harness, by_command(token, 8), ALREADY_RELEASED);
+    let released = check_released(&mut harness, by_command(token, 9), 0);
+    assert!(released.is_repetition && released.was_at_work);
+    check_late(&mut harness, by_command(token, 8));
     assert_eq!(harness.shard.totals().holders, 1);
 }
 
 #[test]
 fn own_unlocks_and_clients_that_state_nothing_leave_no_record() {
     let (mut harness, token) = held();
-    check(&mut harness, by_holder(token, 1), RELEASED);
+    check_released(&mut harness, by_holder(token, 1), 0);
 
     let mut silent = request("bob", 2);
     silent.options.reports_detach = false;
     let token = take(&mut harness, silent);
-    check(&mut harness, by_token(token), RELEASED);
-    assert_eq!(
-        check(&mut harness, by_token(token), ALREADY_RELEASED),
-        UnlockDetails::default()
-    );
+    check_released(&mut harness, by_token(token), 0);
+    assert_eq!(check_late(&mut harness, by_token(token)), None);
     assert!(harness.extra_records.is_empty());
 }
 
@@ -228,14 +230,13 @@ fn a_full_memory_first_forgets_the_unlocks_of_detached_locks() {
         ..Config::default()
     });
     let first = take(&mut harness, request("ann", 1));
-    check(&mut harness, by_token(first), RELEASED);
+    check_released(&mut harness, by_token(first), 0);
     for id in 2..10 {
         let token = take(&mut harness, request("bob", id));
         detach(&mut harness, token);
-        check(&mut harness, by_command(token, id), RELEASED);
+        check_released(&mut harness, by_command(token, id), 0);
     }
 
     assert_eq!(harness.extra_records.len(), 3);
-    let details = check(&mut harness, by_holder(first, 1), ALREADY_RELEASED);
-    assert_eq!(details.is_released_by_other, Some(true));
+    assert_eq!(check_late(&mut harness, by_holder(first, 1)), Some(true));
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Unlock};
-use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::Step;
+use ticketlock_core::options::LockOptions;
+use ticketlock_core::output::{Effect, Event, Step};
 use ticketlock_core::record::Records;
 use ticketlock_core::session::ClientSession;
-use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, Outcome, RequestId, Stream, StreamId, StreamKind, Time};
+use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, RequestId, Stream, StreamId, StreamKind, Time};
 use ticketlock_core::{Config, Shard};
 
 use crate::harness::request;
@@ -16,8 +16,6 @@ use crate::harness::request;
 const MOMENT: Duration = Duration::from_millis(1);
 /// The idle time up to which a session with the default lease is responsive.
 const IDLE_MAX: Duration = Duration::from_millis(20);
-
-type Request = WithOptions<LockRequest>;
 
 /// The key `k`. Each request has a number, which is also its owner and its stream.
 struct Key {
@@ -36,7 +34,7 @@ struct Sent {
 
 impl Key {
     /// Lets request 0 hold the key, and the others wait. Each has its own session, unless `change` replaces it.
-    fn with_requests(count: u64, change: impl Fn(u64, &mut Request)) -> Self {
+    fn with_requests(count: u64, change: impl Fn(u64, &mut LockRequest)) -> Self {
         let now = Time(0);
         let mut key = Self {
             shard: Shard::recover(Config::default(), Records::default(), now),
@@ -46,38 +44,42 @@ impl Key {
         for number in 0..count {
             let session = Arc::new(ClientSession::new(number, true, now).with_turn_notices(true));
             key.sessions.push(Arc::clone(&session));
-            let mut options = RequestOptions::default();
+            let mut options = LockOptions::default();
             options.session = Some(session);
             let spec = LockSpec {
                 request_id: Some(request_id(number)),
                 ..LockSpec::exclusive("k", number.to_string())
             };
-            let mut request = request(spec).with(options);
+            let mut request = LockRequest {
+                options,
+                ..request(spec)
+            };
             request.stream = Some(Stream {
                 id: StreamId(number),
                 kind: StreamKind::Session,
             });
             change(number, &mut request);
-            let sent = key.apply(request.map(|request| Command::Lock(Box::new(request))));
+            let sent = key.apply(Command::Lock(request));
             assert_eq!(sent.notified, [], "a new request has just been heard");
         }
         key
     }
 
-    fn apply(&mut self, command: WithOptions<Command>) -> Sent {
+    fn apply(&mut self, command: Command) -> Sent {
         let mut step = Step::default();
-        self.shard.apply_with_options(command, self.now, &mut step);
+        self.shard.apply(command, self.now, &mut step);
         let mut sent = Sent {
             notified: step.next_turn_notices().map(|stream| stream.0).collect(),
             ..Sent::default()
         };
         let now = self.now;
-        self.shard.release_with_details(
+        self.shard.release(
             &mut step,
             || now,
-            |_, details| {
+            |effect| {
                 sent.events += 1;
-                sent.has_final_grant |= details.is_some_and(|details| details.is_final_grant);
+                sent.has_final_grant |=
+                    matches!(effect, Effect::Push { event: Event::Granted(granted), .. } if granted.is_final);
             },
         );
         sent
@@ -91,7 +93,7 @@ impl Key {
             owner: number.to_string().into(),
             token: None,
             request_id: Some(request_id(number)),
-            outcome: Outcome::default(),
+            ..Unlock::default()
         };
         self.apply(Command::Unlock(unlock).into())
     }
@@ -146,7 +148,7 @@ fn a_waiter_whose_answer_would_change_nothing_gets_no_notice() {
         let session = ClientSession::new(id, accepts_final_grants, Time(0));
         Some(Arc::new(session.with_turn_notices(accepts_turn_notices)))
     }
-    let changes: [fn(&mut Request); 11] = [
+    let changes: [fn(&mut LockRequest); 11] = [
         |it| it.options.session = session(2, true, false),
         |it| it.options.session = session(2, false, true),
         |it| it.options.session.as_ref().unwrap().close(),

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Reply, Unlock};
-use ticketlock_core::options::WithOptions;
-use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, Outcome, Stream, StreamKind, TicketId};
+use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, Stream, StreamKind, TicketId};
 
 use crate::harness::{ShardHarness, request, request_id};
 
@@ -18,7 +17,7 @@ fn lock(stream: Stream) -> Command {
         ..LockSpec::exclusive("k", "owner")
     });
     request.stream = Some(stream);
-    Command::Lock(Box::new(request))
+    Command::Lock(request)
 }
 
 /// Returns the command by which a client gives up its request.
@@ -30,7 +29,7 @@ fn cancel(_: TicketId, _: Stream) -> Command {
         owner: "owner".into(),
         token: None,
         request_id: Some(request_id(1)),
-        outcome: Outcome::default(),
+        ..Unlock::default()
     })
 }
 
@@ -47,11 +46,11 @@ fn close_stream(ticket: TicketId, stream: Stream) -> Command {
 fn lock_and_give_up(harness: &mut ShardHarness, give_up: GiveUp) {
     let stream = harness.new_stream(StreamKind::Session);
     harness.change(|shard, now, step| {
-        let reply = shard.apply_with_options(lock(stream).into(), now, step);
+        let reply = shard.apply(lock(stream).into(), now, step);
         let Reply::Lock(Ok(Some(ticket))) = reply else {
             unreachable!("the key is free: {reply:?}");
         };
-        shard.apply_with_options(give_up(ticket, stream).into(), now, step);
+        shard.apply(give_up(ticket, stream).into(), now, step);
     });
 }
 
@@ -84,9 +83,10 @@ fn a_grant_that_was_sent_blocks_although_its_repetition_was_not() {
     }
 }
 
-fn with_default_policy(command: Command) -> WithOptions<Command> {
-    let mut command = WithOptions::from(command);
-    command.options.outlives_stream = true;
+fn with_default_policy(mut command: Command) -> Command {
+    if let Command::Lock(request) = &mut command {
+        request.options.outlives_stream = true;
+    }
     command
 }
 
@@ -96,13 +96,13 @@ fn close_before_commit(harness: &mut ShardHarness, stream_count: usize) {
     harness.change(|shard, now, step| {
         let mut last = None;
         for stream in streams {
-            let reply = shard.apply_with_options(with_default_policy(lock(stream)), now, step);
+            let reply = shard.apply(with_default_policy(lock(stream)), now, step);
             let Reply::Lock(Ok(Some(ticket))) = reply else {
                 unreachable!("the key is free: {reply:?}");
             };
             last = Some(close_stream(ticket, stream));
         }
-        shard.apply_with_options(last.unwrap().into(), now, step);
+        shard.apply(last.unwrap().into(), now, step);
     });
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply, Unlock};
-use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{Availability, Event};
-use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, RefusedReason, SameOwner, StreamKind, Token};
+use ticketlock_core::options::LockOptions;
+use ticketlock_core::output::{Availability, Event, Refused};
+use ticketlock_core::types::{LockSpec, OnDisconnect, RefusedReason, SameOwner, StreamKind, Token};
 
 use crate::harness::{ShardHarness, request, request_id};
 
@@ -24,7 +24,7 @@ fn harness() -> ShardHarness {
         key: "other".into(),
         ..spec(0)
     });
-    assert!(needs_sync(&mut harness, Command::TryLock(Box::new(first))));
+    assert!(needs_sync(&mut harness, Command::TryLock(first)));
     harness
 }
 
@@ -36,12 +36,12 @@ fn spec(client: u8) -> LockSpec {
 }
 
 fn try_lock(request: LockRequest) -> Command {
-    Command::TryLock(Box::new(request))
+    Command::TryLock(request)
 }
 
 fn on_session(harness: &mut ShardHarness, mut request: LockRequest) -> Command {
     request.stream = Some(harness.new_stream(StreamKind::Session));
-    Command::Lock(Box::new(request))
+    Command::Lock(request)
 }
 
 fn unlock(client: u8) -> Unlock {
@@ -50,7 +50,7 @@ fn unlock(client: u8) -> Unlock {
         owner: spec(client).owner,
         token: None,
         request_id: Some(request_id(client)),
-        outcome: Outcome::default(),
+        ..Unlock::default()
     }
 }
 
@@ -60,6 +60,7 @@ fn renew(token: Token, ttl: Option<Duration>) -> Command {
         owner: "".into(),
         token,
         ttl,
+        ..Renew::default()
     })
 }
 
@@ -70,7 +71,7 @@ fn take(harness: &mut ShardHarness, client: u8) -> Token {
     }
 }
 
-fn needs_sync(harness: &mut ShardHarness, command: impl Into<WithOptions<Command>>) -> bool {
+fn needs_sync(harness: &mut ShardHarness, command: Command) -> bool {
     harness.apply(command);
     harness.needed_sync
 }
@@ -96,7 +97,7 @@ fn short_leases_and_their_handoffs_need_no_sync() {
 
 #[test]
 fn lasting_locks_and_their_releases_need_a_sync() {
-    let changes: [fn(&mut LockSpec, &mut Duration, &mut RequestOptions); 6] = [
+    let changes: [fn(&mut LockSpec, &mut Duration, &mut LockOptions); 6] = [
         |_, ttl, _| *ttl += SECOND,
         |spec, _, _| spec.on_disconnect = OnDisconnect::Grace(BOUND + SECOND),
         |spec, _, _| spec.lock_delay = SECOND,
@@ -106,9 +107,12 @@ fn lasting_locks_and_their_releases_need_a_sync() {
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let mut harness = harness();
-        let (mut spec, mut ttl, mut options) = (spec(1), BOUND, RequestOptions::default());
+        let (mut spec, mut ttl, mut options) = (spec(1), BOUND, LockOptions::default());
         change(&mut spec, &mut ttl, &mut options);
-        let lock = LockRequest::new(spec, ttl).with(options).map(try_lock);
+        let lock = try_lock(LockRequest {
+            options,
+            ..LockRequest::new(spec, ttl)
+        });
         assert!(needs_sync(&mut harness, lock), "grant {number}");
         assert!(needs_sync(&mut harness, Command::Unlock(unlock(1))), "release {number}");
     }
@@ -123,7 +127,7 @@ fn a_stream_that_the_server_renews_needs_a_sync_even_without_a_change() {
     assert!(!needs_sync(&mut harness, first));
     let mut retry = request(spec);
     retry.stream = Some(harness.new_stream(StreamKind::Plain));
-    assert!(needs_sync(&mut harness, Command::Lock(Box::new(retry))));
+    assert!(needs_sync(&mut harness, Command::Lock(retry)));
 }
 
 #[test]
@@ -158,7 +162,7 @@ fn nothing_is_granted_during_the_pause() {
     lose_power(&mut harness);
     assert_eq!(harness.availability("k"), Availability::Paused);
     let (tried, _) = harness.apply(try_lock(request(spec(1))));
-    assert!(matches!(tried, Reply::TryLock(Ok(TryReply::Refused { .. }))));
+    assert!(matches!(tried, Reply::TryLock(Ok(TryReply::Refused(_)))));
     let waiter = on_session(&mut harness, request(spec(2)));
     harness.apply(waiter);
 
@@ -213,10 +217,7 @@ fn a_holder_whose_grant_is_forgotten_is_told() {
     resumed.attach_only = true;
     let resumed = on_session(&mut harness, resumed);
     let (_, sent) = harness.apply(resumed);
-    let refused = Event::Refused {
-        reason: RefusedReason::NotHeld,
-        obstacle: None,
-    };
+    let refused = Event::Refused(Refused::new(RefusedReason::NotHeld));
     assert_eq!(Vec::from_iter(sent.into_iter().map(|(_, event)| event)), [refused]);
     assert_eq!(harness.shard.totals().waiters, 0);
 }

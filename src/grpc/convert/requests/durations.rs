@@ -5,48 +5,48 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use crate::config::limits::Limits;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
-pub(super) fn ttl(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+pub(super) fn ttl(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, ApiError> {
     let Some(value) = value else { return Ok(None) };
     let range = limits.ttl_min..=limits.ttl_max;
     duration_in_range(ErrorReason::InvalidTtl, "ttl", value, &range).map(Some)
 }
 
 /// Accepts any duration that is not negative.
-pub(super) fn wait_timeout(value: Option<&prost_types::Duration>) -> Result<Option<Duration>, Failure> {
+pub(super) fn wait_timeout(value: Option<&prost_types::Duration>) -> Result<Option<Duration>, ApiError> {
     let Some(value) = value else { return Ok(None) };
     let range = Duration::ZERO..=Duration::MAX;
     duration_in_range(ErrorReason::InvalidWaitTimeout, "wait_timeout", value, &range).map(Some)
 }
 
-pub(super) fn lock_delay(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+pub(super) fn lock_delay(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, ApiError> {
     let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.lock_delay_max;
     duration_in_range(ErrorReason::InvalidLockDelay, "lock_delay", value, &range)
 }
 
-pub(super) fn max_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, Failure> {
+pub(super) fn max_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Option<Duration>, ApiError> {
     let Some(value) = value else { return Ok(None) };
     let range = limits.ttl_min..=limits.ttl_max;
     duration_in_range(ErrorReason::InvalidMaxHold, "max_hold", value, &range).map(Some)
 }
 
-pub(super) fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+pub(super) fn min_hold(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, ApiError> {
     let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.ttl_max;
     duration_in_range(ErrorReason::InvalidMinHold, "min_hold", value, &range)
 }
 
 /// Validates `Hello.ack_patience`, and caps it at the maximum TTL.
-pub(in crate::grpc) fn ack_patience(value: &prost_types::Duration, limits: &Limits) -> Result<Duration, Failure> {
+pub(in crate::grpc) fn ack_patience(value: &prost_types::Duration, limits: &Limits) -> Result<Duration, ApiError> {
     let range = Duration::ZERO..=Duration::MAX;
     let patience = duration_in_range(ErrorReason::InvalidSession, "hello.ack_patience", value, &range)?;
     Ok(patience.min(limits.ttl_max))
 }
 
 /// Validates the time that a holder has to release its lock.
-pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, Failure> {
+pub fn revoke_within(value: Option<&prost_types::Duration>, limits: &Limits) -> Result<Duration, ApiError> {
     let Some(value) = value else { return Ok(Duration::ZERO) };
     let range = Duration::ZERO..=limits.ttl_max;
     duration_in_range(ErrorReason::InvalidGrace, "within", value, &range)
@@ -57,7 +57,7 @@ pub(in crate::grpc) fn required_duration(
     field: &'static str,
     value: Option<&prost_types::Duration>,
     range: &std::ops::RangeInclusive<Duration>,
-) -> Result<Duration, Failure> {
+) -> Result<Duration, ApiError> {
     let value = value.copied().unwrap_or_default();
     duration_in_range(ErrorReason::InvalidTtl, field, &value, range)
 }
@@ -69,7 +69,7 @@ pub(super) fn duration_in_range(
     field: &'static str,
     value: &prost_types::Duration,
     range: &std::ops::RangeInclusive<Duration>,
-) -> Result<Duration, Failure> {
+) -> Result<Duration, ApiError> {
     let limit = || match *range.end() {
         Duration::MAX => "expected a non-negative duration".to_owned(),
         end => format!(
@@ -78,7 +78,7 @@ pub(super) fn duration_in_range(
             format_duration(end)
         ),
     };
-    let refuse = |problem: String| Err(Failure::field(reason, field, format!("{}, got {problem}", limit())));
+    let refuse = |problem: String| Err(ApiError::field(reason, field, format!("{}, got {problem}", limit())));
 
     let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) = (u64::try_from(value.seconds), u32::try_from(value.nanos)) else {
         let seconds = value.seconds as f64 + f64::from(value.nanos) / 1e9;

@@ -13,13 +13,13 @@ use ticketlock_proto::v1;
 use super::durations::duration_in_range;
 use super::values::{NUMBERS_END, check_number, check_text};
 use crate::config::limits::{ENCLOSING_KEYS_MAX, Limits};
-use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::status::{ApiError, ErrorReason};
 
 /// Bound: the length of `once`.
 const ONCE_BYTES_MAX: usize = 128;
 
 /// Returns true if the attach mode is ONLY.
-pub(super) fn attach_only(value: i32) -> Result<bool, Failure> {
+pub(super) fn attach_only(value: i32) -> Result<bool, ApiError> {
     match v1::AttachMode::try_from(value) {
         Ok(v1::AttachMode::Unspecified | v1::AttachMode::OrCreate) => Ok(false),
         Ok(v1::AttachMode::Only) => Ok(true),
@@ -29,9 +29,9 @@ pub(super) fn attach_only(value: i32) -> Result<bool, Failure> {
 
 /// Validates a mode together with `permits` and `capacity`, which are only allowed for PERMITS.
 #[inline]
-pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode, Failure> {
+pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> Result<Mode, ApiError> {
     let refuse = |field: &'static str, problem: String| {
-        Err(Failure::field(ErrorReason::InvalidPermits, field, problem).with("limit", limits.permits_max))
+        Err(ApiError::field(ErrorReason::InvalidPermits, field, problem).with("limit", limits.permits_max))
     };
 
     let mode = match v1::LockMode::try_from(value) {
@@ -84,7 +84,7 @@ pub(super) fn on_disconnect(
     value: i32,
     grace: Option<&prost_types::Duration>,
     limits: &Limits,
-) -> Result<OnDisconnect, Failure> {
+) -> Result<OnDisconnect, ApiError> {
     let policy = match v1::OnDisconnect::try_from(value) {
         Ok(v1::OnDisconnect::Unspecified | v1::OnDisconnect::Release) => OnDisconnect::Release,
         Ok(v1::OnDisconnect::Grace) => {
@@ -100,7 +100,7 @@ pub(super) fn on_disconnect(
     };
     if grace.is_some() {
         let problem = "only allowed if on_disconnect is GRACE";
-        return Err(Failure::field(ErrorReason::InvalidGrace, "grace", problem));
+        return Err(ApiError::field(ErrorReason::InvalidGrace, "grace", problem));
     }
     Ok(policy)
 }
@@ -114,7 +114,7 @@ pub(super) fn kept_by(request: &v1::LockRequest) -> KeptBy {
     }
 }
 
-pub(super) fn same_owner(value: i32) -> Result<SameOwner, Failure> {
+pub(super) fn same_owner(value: i32) -> Result<SameOwner, ApiError> {
     match v1::SameOwner::try_from(value) {
         Ok(v1::SameOwner::Unspecified | v1::SameOwner::Wait) => Ok(SameOwner::Wait),
         Ok(v1::SameOwner::Reenter) => Ok(SameOwner::Reenter),
@@ -140,7 +140,7 @@ pub(super) fn job(
 
 /// Validates a job that has `once`, `sequence` or both, and checks that the request's other fields allow them.
 fn job_with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64>) -> Result<Job, ApiError> {
-    let invalid = |field, problem: &str| ApiError::field(Reason::InvalidJob, field, problem);
+    let invalid = |field, problem: &str| ApiError::field(ErrorReason::InvalidJob, field, problem);
     let field = if once.is_some() { "once" } else { "sequence" };
     if spec.mode != Mode::Exclusive {
         let problem = "requires an exclusive lock; other modes let jobs run concurrently";
@@ -169,7 +169,7 @@ fn job_with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64
 pub(in crate::grpc::convert) fn once_id(value: &str) -> Result<Arc<str>, ApiError> {
     match check_text(value, 1, ONCE_BYTES_MAX) {
         Ok(()) => Ok(value.into()),
-        Err(problem) => Err(ApiError::field(Reason::InvalidJob, "once", problem).with("limit", ONCE_BYTES_MAX)),
+        Err(problem) => Err(ApiError::field(ErrorReason::InvalidJob, "once", problem).with("limit", ONCE_BYTES_MAX)),
     }
 }
 
@@ -177,35 +177,35 @@ pub(in crate::grpc::convert) fn once_id(value: &str) -> Result<Arc<str>, ApiErro
 pub(in crate::grpc::convert) fn sequence_number(field: &'static str, value: u64) -> Result<u64, ApiError> {
     match check_number(value) {
         Ok(()) => Ok(value),
-        Err(problem) => Err(ApiError::field(Reason::InvalidJob, field, problem).with("limit", NUMBERS_END - 1)),
+        Err(problem) => Err(ApiError::field(ErrorReason::InvalidJob, field, problem).with("limit", NUMBERS_END - 1)),
     }
 }
 
 /// Validates `enclosing`, the keys that the client already holds while it makes this nested request.
-pub(super) fn enclosing(stated: &v1::EnclosingLocks, limits: &Limits) -> Result<Arc<EnclosingLocks>, Failure> {
+pub(super) fn enclosing(stated: &v1::EnclosingLocks, limits: &Limits) -> Result<Arc<EnclosingLocks>, ApiError> {
     let count = stated.keys.len();
     if count > ENCLOSING_KEYS_MAX {
         let problem = format!("expected at most {ENCLOSING_KEYS_MAX} keys, got {count}; list only the innermost ones");
-        return Err(Failure::field(ErrorReason::InvalidItems, "enclosing", problem).with("limit", ENCLOSING_KEYS_MAX));
+        return Err(ApiError::field(ErrorReason::InvalidItems, "enclosing", problem).with("limit", ENCLOSING_KEYS_MAX));
     }
     let mut locks = EnclosingLocks::default();
     for key in &stated.keys {
         let checked = check_text(key, 1, limits.key_bytes_max);
-        checked.map_err(|problem| Failure::field(ErrorReason::InvalidKey, "enclosing", problem))?;
+        checked.map_err(|problem| ApiError::field(ErrorReason::InvalidKey, "enclosing", problem))?;
         locks.keys.push(key.as_str().into());
     }
     Ok(Arc::new(locks))
 }
 
 /// Validates the outcome of an unlock. The status LOST is reserved for the server.
-pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Failure> {
+pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, ApiError> {
     let status = match v1::OutcomeStatus::try_from(value.status) {
         Ok(v1::OutcomeStatus::Unspecified) => OutcomeStatus::Unspecified,
         Ok(v1::OutcomeStatus::Success) => OutcomeStatus::Success,
         Ok(v1::OutcomeStatus::Failure) => OutcomeStatus::Failure,
         Ok(v1::OutcomeStatus::Lost) => {
             let problem = "only the server can set LOST";
-            return Err(Failure::field(ErrorReason::InvalidOutcome, "outcome.status", problem));
+            return Err(ApiError::field(ErrorReason::InvalidOutcome, "outcome.status", problem));
         }
         Err(_) => return Err(unknown(ErrorReason::InvalidOutcome, "outcome.status", value.status)),
     };
@@ -216,7 +216,7 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
             value.note.len(),
             limits.note_bytes_max
         );
-        let failure = Failure::field(ErrorReason::InvalidOutcome, "outcome.note", problem);
+        let failure = ApiError::field(ErrorReason::InvalidOutcome, "outcome.note", problem);
         return Err(failure.with("limit", limits.note_bytes_max));
     }
 
@@ -227,7 +227,10 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
 }
 
 /// Validates the size of the metadata, and sorts it by name, because the order of a hash map is random.
-pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Result<Box<[(String, String)]>, Failure> {
+pub(super) fn metadata(
+    map: &mut HashMap<String, String>,
+    limits: &Limits,
+) -> Result<Box<[(String, String)]>, ApiError> {
     if map.is_empty() {
         return Ok(Box::default());
     }
@@ -237,7 +240,7 @@ pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Re
             "expected at most {} bytes in total, got {bytes}",
             limits.metadata_bytes_max
         );
-        let failure = Failure::field(ErrorReason::InvalidMetadata, "metadata", problem);
+        let failure = ApiError::field(ErrorReason::InvalidMetadata, "metadata", problem);
         return Err(failure.with("limit", limits.metadata_bytes_max));
     }
     let mut entries: Vec<(String, String)> = map.drain().collect();
@@ -246,6 +249,6 @@ pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Re
 }
 
 /// Returns the error for an unknown value of an enum.
-fn unknown(reason: ErrorReason, field: &'static str, value: i32) -> Failure {
-    Failure::field(reason, field, format!("unknown enum value {value}"))
+fn unknown(reason: ErrorReason, field: &'static str, value: i32) -> ApiError {
+    ApiError::field(reason, field, format!("unknown enum value {value}"))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use ticketlock_core::types::{Mode, OnDisconnect};
 use ticketlock_proto::v1;
 
-use super::{lock_request, lock_with_options, page_token, renew_request, result_limit, to_page_token, unlock_request};
+use super::{lock_request, page_token, renew_request, result_limit, to_page_token, unlock_request};
 use crate::config::limits::Limits;
-use crate::status::{ErrorReason, Reason};
+use crate::status::ErrorReason;
 
 /// Returns a request with only the required fields.
 fn minimal_request() -> v1::LockRequest {
@@ -29,8 +29,8 @@ fn check_refused(reason: ErrorReason, field: &str, change: impl FnOnce(&mut v1::
     let mut request = minimal_request();
     change(&mut request);
     let failure = lock_request(request, &Limits::default()).expect_err(field);
-    assert_eq!(failure.reason, reason, "{}", failure.message);
-    assert!(failure.message.starts_with(field), "{}", failure.message);
+    assert_eq!(failure.reason(), reason, "{}", failure.to_string());
+    assert!(failure.to_string().starts_with(field), "{}", failure.to_string());
 }
 
 /// Goal: fields that are not set have the documented default.
@@ -210,8 +210,7 @@ fn ids_and_metadata() {
     );
 }
 
-/// Goal: an invalid job option fails with `INVALID_JOB`. The released `lock_request` function cannot return that
-/// reason, so it returns the closest `ErrorReason`.
+/// Goal: an invalid job option fails with `INVALID_JOB`.
 #[test]
 fn jobs() {
     let limits = Limits::default();
@@ -229,14 +228,12 @@ fn jobs() {
         (empty_once, "once", "128"),
         (large_sequence, "sequence", "9007199254740991"),
     ] {
-        let error = lock_with_options(request.clone(), &limits).expect_err(field);
-        assert_eq!(error.reason(), Reason::InvalidJob);
+        let error = lock_request(request, &limits).expect_err(field);
+        assert_eq!(error.reason(), ErrorReason::InvalidJob);
         assert_eq!(
             error.metadata(),
             [("field", field.to_owned()), ("limit", limit.to_owned())]
         );
-        let failure = lock_request(request, &limits).expect_err(field);
-        assert_eq!(failure.reason, ErrorReason::InvalidMode);
     }
 }
 
@@ -253,7 +250,7 @@ fn unlock_and_renew() {
     assert_eq!(
         unlock_request(unlock.clone(), &limits)
             .expect_err("neither token nor request id")
-            .reason,
+            .reason(),
         ErrorReason::InvalidToken
     );
 
@@ -262,7 +259,7 @@ fn unlock_and_renew() {
         ..unlock.clone()
     };
     assert_eq!(
-        unlock_request(large, &limits).expect_err("too large").reason,
+        unlock_request(large, &limits).expect_err("too large").reason(),
         ErrorReason::InvalidToken
     );
 
@@ -277,7 +274,7 @@ fn unlock_and_renew() {
             ..unlock.clone()
         };
         assert_eq!(
-            unlock_request(request, &limits).expect_err("refused").reason,
+            unlock_request(request, &limits).expect_err("refused").reason(),
             ErrorReason::InvalidOutcome
         );
     }
@@ -297,7 +294,7 @@ fn unlock_and_renew() {
             items,
         };
         assert_eq!(
-            renew_request(request, &limits).err().expect("refused").reason,
+            renew_request(request, &limits).err().expect("refused").reason(),
             ErrorReason::InvalidItems
         );
     }
@@ -317,7 +314,7 @@ fn pages() {
     assert_eq!(page_token("", &limits).expect("the first page"), None);
     for wrong in ["a", "zz", "ff", "+1", "\u{e9}"] {
         assert_eq!(
-            page_token(wrong, &limits).expect_err(wrong).reason,
+            page_token(wrong, &limits).expect_err(wrong).reason(),
             ErrorReason::InvalidPage
         );
     }
@@ -327,7 +324,7 @@ fn pages() {
     assert_eq!(
         result_limit("page_size", 1_001, 100, &limits)
             .expect_err("too many")
-            .reason,
+            .reason(),
         ErrorReason::InvalidPage
     );
 }

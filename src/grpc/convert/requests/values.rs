@@ -5,26 +5,26 @@ use std::sync::Arc;
 use ticketlock_core::types::{RequestId, TicketId, Token};
 
 use crate::config::limits::Limits;
-use crate::status::{ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 
 /// The exclusive upper bound of tickets and tokens, so that languages with only 64-bit floats represent them exactly.
 pub(super) const NUMBERS_END: u64 = 1 << 53;
 
-pub fn key(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+pub fn key(value: &str, limits: &Limits) -> Result<Arc<str>, ApiError> {
     text(ErrorReason::InvalidKey, "key", value, 1, limits.key_bytes_max)
 }
 
-pub fn owner(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+pub fn owner(value: &str, limits: &Limits) -> Result<Arc<str>, ApiError> {
     text(ErrorReason::InvalidOwner, "owner", value, 1, limits.owner_bytes_max)
 }
 
 /// Validates an owner that may be empty, because the fencing token already identifies the lock.
-pub(super) fn optional_owner(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+pub(super) fn optional_owner(value: &str, limits: &Limits) -> Result<Arc<str>, ApiError> {
     text(ErrorReason::InvalidOwner, "owner", value, 0, limits.owner_bytes_max)
 }
 
 /// Validates a prefix of keys. The empty prefix selects all keys.
-pub fn prefix(value: &str, limits: &Limits) -> Result<Arc<str>, Failure> {
+pub fn prefix(value: &str, limits: &Limits) -> Result<Arc<str>, ApiError> {
     text(ErrorReason::InvalidPrefix, "prefix", value, 0, limits.key_bytes_max)
 }
 
@@ -35,10 +35,10 @@ pub(in crate::grpc) fn text(
     value: &str,
     bytes_min: usize,
     bytes_max: usize,
-) -> Result<Arc<str>, Failure> {
+) -> Result<Arc<str>, ApiError> {
     match check_text(value, bytes_min, bytes_max) {
         Ok(()) => Ok(value.into()),
-        Err(problem) => Err(Failure::field(reason, field, problem).with("limit", bytes_max)),
+        Err(problem) => Err(ApiError::field(reason, field, problem).with("limit", bytes_max)),
     }
 }
 
@@ -83,7 +83,7 @@ fn is_printable_ascii(text: &[u8]) -> bool {
 
 /// Validates a request id, which is empty or has 16 bytes.
 #[inline]
-pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<RequestId>, Failure> {
+pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<RequestId>, ApiError> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -92,22 +92,22 @@ pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<Req
             "expected 0 or 16 bytes (in JSON, a UUID or Base64), got {}",
             value.len()
         );
-        return Err(Failure::field(ErrorReason::InvalidRequestId, field, problem).with("limit", 16));
+        return Err(ApiError::field(ErrorReason::InvalidRequestId, field, problem).with("limit", 16));
     };
     Ok(Some(RequestId(bytes)))
 }
 
-pub(in crate::grpc) fn token(field: &'static str, value: u64) -> Result<Token, Failure> {
+pub(in crate::grpc) fn token(field: &'static str, value: u64) -> Result<Token, ApiError> {
     required_number(field, value).map(Token)
 }
 
-pub(in crate::grpc) fn ticket(field: &'static str, value: u64) -> Result<TicketId, Failure> {
+pub(in crate::grpc) fn ticket(field: &'static str, value: u64) -> Result<TicketId, ApiError> {
     required_number(field, value).map(TicketId)
 }
 
-fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
+fn required_number(field: &'static str, value: u64) -> Result<u64, ApiError> {
     if value == 0 {
-        return Err(Failure::field(
+        return Err(ApiError::field(
             ErrorReason::InvalidToken,
             field,
             "missing or 0; expected at least 1",
@@ -118,10 +118,10 @@ fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
 
 /// Validates a ticket or a token with [`check_number`].
 #[inline]
-pub(super) fn number_in_range(field: &'static str, value: u64) -> Result<u64, Failure> {
+pub(super) fn number_in_range(field: &'static str, value: u64) -> Result<u64, ApiError> {
     match check_number(value) {
         Ok(()) => Ok(value),
-        Err(problem) => Err(Failure::field(ErrorReason::InvalidToken, field, problem).with("limit", NUMBERS_END - 1)),
+        Err(problem) => Err(ApiError::field(ErrorReason::InvalidToken, field, problem).with("limit", NUMBERS_END - 1)),
     }
 }
 

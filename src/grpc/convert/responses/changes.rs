@@ -1,7 +1,8 @@
 //! Converts key events for `WatchLocks` and `GetHistory`.
 
 use prost::Message as _;
-use ticketlock_core::output::{KeyEvent, KeyEventKind, Obstacle};
+use ticketlock_core::control::Notice;
+use ticketlock_core::output::{KeyEvent, KeyEventKind, Refused};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::types::LostReason;
 use ticketlock_proto::v1;
@@ -11,19 +12,16 @@ use super::jobs;
 use super::keys::lock_info;
 use super::refusals::refusal;
 use crate::access::Caller;
-use crate::service::{DetailedWatchEvent, EndDetails, History, HistoryEvent, Recorded, WatchKind};
-use crate::store::{ExplainedTicket, PastTicket};
+use crate::service::{History, HistoryEvent, Recorded, WatchEvent, WatchKind};
+use crate::store::PastTicket;
 
-pub(in crate::grpc) fn detailed_watch_response(
-    detailed: DetailedWatchEvent,
-    bytes_max: usize,
-) -> v1::WatchLocksResponse {
+pub(in crate::grpc) fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResponse {
     use v1::watch_locks_response::Event as WatchResponseEvent;
-    let DetailedWatchEvent { event, details } = detailed;
+
     let content = match event.kind {
         WatchKind::Snapshot(view) => WatchResponseEvent::Snapshot(lock_info(view, bytes_max)),
         WatchKind::SnapshotEnd => WatchResponseEvent::SnapshotEnd(v1::SnapshotEnd {}),
-        WatchKind::Changed(key_event) => WatchResponseEvent::Changed(key_change(&key_event, &details)),
+        WatchKind::Changed(key_event) => WatchResponseEvent::Changed(key_change(&key_event)),
         WatchKind::Resync => WatchResponseEvent::Resync(v1::Resync {}),
     };
     v1::WatchLocksResponse {
@@ -35,7 +33,7 @@ pub(in crate::grpc) fn detailed_watch_response(
     }
 }
 
-fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
+fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
     let kind = match &key_event.kind {
         KeyEventKind::Queued => v1::LockEventKind::Queued,
         KeyEventKind::Granted { .. } => v1::LockEventKind::Granted,
@@ -56,15 +54,16 @@ fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
     match &key_event.kind {
         KeyEventKind::Released { outcome: stated, .. } => reported = Some(outcome(stated.clone())),
         KeyEventKind::Lost { reason, .. } => loss = Some(lost(key_event.token.unwrap_or_default(), reason)),
-        KeyEventKind::Left { reason, by } => {
+        KeyEventKind::Left { refused: left, .. } => {
             // The recipient may inspect this key, so nothing about it needs hiding. A deadlock cycle also names other
             // keys, so omit it.
-            let by = by.clone().filter(|by| !matches!(by, Obstacle::Deadlock(_)));
-            refused = Some(refusal(*reason, by, details.cause.as_deref(), &Caller::default()));
+            let without_cycle = Refused::because(left.reason, left.cause.clone());
+            refused = Some(refusal(&without_cycle, &Caller::default()));
         }
         KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
     }
 
+    let run = key_event.finished.as_ref().map(|finished| &finished.run);
     v1::LockEvent {
         kind: kind.into(),
         key: key_event.spec.key.to_string(),
@@ -76,20 +75,20 @@ fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
         permits: permits(key_event.spec.mode),
         metadata: metadata(&key_event.spec.metadata),
         address: address(&key_event.spec),
-        stopped: details.is_stopped,
-        revoked: revoked(details),
+        stopped: run.is_some_and(|run| run.is_stopped),
+        revoked: run.and_then(|run| run.revoked.as_deref()).map(revoked),
         outcome: reported,
         lost: loss,
         refused,
     }
 }
 
-/// If a revoke request caused the run to stop, returns the operator's name and reason.
-pub(in crate::grpc) fn revoked(details: &EndDetails) -> Option<v1::Operator> {
-    details.revoked.as_ref().map(|notice| v1::Operator {
+/// Converts the revoke request that caused a run to stop.
+pub(in crate::grpc) fn revoked(notice: &Notice) -> v1::Operator {
+    v1::Operator {
         by: notice.by.to_string(),
         message: notice.reason.to_string(),
-    })
+    }
 }
 
 /// Converts a history query's result, dropping the oldest events if it would exceed `bytes_max`.
@@ -120,10 +119,10 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
     }
 }
 
-/// As `full_history`, for ends that have no further details, such as lost locks.
+/// As `full_history`, for ends without job records, such as lost locks.
 #[must_use]
 pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
-    let events = past.into_iter().map(ExplainedTicket::from).map(HistoryEvent::from);
+    let events = past.into_iter().map(|past| HistoryEvent { past, recorded: None });
     let without_jobs = History {
         events: events.collect(),
         ..History::default()
@@ -134,11 +133,7 @@ pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryRespons
 /// Converts a finished hold or wait to the event that watchers received when it ended, apart from the waiter count and
 /// the blocking holder or waiter, which the history does not keep.
 fn past_event(ended: HistoryEvent) -> v1::PastEvent {
-    let HistoryEvent {
-        past,
-        details,
-        recorded,
-    } = ended;
+    let HistoryEvent { past, recorded } = ended;
     let held = past.end.lasted;
     let kind = match past.end.reason {
         None => KeyEventKind::Released {
@@ -146,7 +141,10 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
             outcome: past.end.outcome,
         },
         Some(EndReason::Lost(reason)) => KeyEventKind::Lost { reason, held },
-        Some(EndReason::Refused(reason)) => KeyEventKind::Left { reason, by: None },
+        Some(EndReason::Refused(reason)) => KeyEventKind::Left {
+            refused: Refused::because(reason, past.cause),
+            was_frozen: false,
+        },
     };
     let event = KeyEvent {
         kind,
@@ -154,12 +152,17 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         ticket: past.ticket,
         token: past.token,
         waiters: 0,
+        finished: None,
     };
 
     let mut converted = v1::PastEvent {
         time: Some(timestamp(past.unix_seconds)),
         lasted: duration_field(held),
-        event: Some(key_change(&event, &details)),
+        event: Some(v1::LockEvent {
+            stopped: past.is_stopped,
+            revoked: past.revoked.as_deref().map(revoked),
+            ..key_change(&event)
+        }),
         ..v1::PastEvent::default()
     };
     match recorded {

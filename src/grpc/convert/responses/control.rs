@@ -39,6 +39,5 @@ pub(in crate::grpc) fn availability(availability: Availability) -> v1::Availabil
         Availability::TooFewMembers => v1::Availability::TooFewMembers,
         Availability::Moving => v1::Availability::Moving,
         Availability::Paused => v1::Availability::Paused,
-        _ => v1::Availability::Unspecified,
     }
 }

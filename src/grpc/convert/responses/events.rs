@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use ticketlock_core::cause::Cause;
 use ticketlock_core::command::TryReply;
 use ticketlock_core::control::Promotion;
-use ticketlock_core::output::{EffectDetails, Event, Granted, Queued, WaitReason};
-use ticketlock_core::types::TicketId;
+use ticketlock_core::output::{Event, Granted, Queued, WaitReason};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event as LockEvent;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
@@ -16,7 +14,7 @@ use super::control::{freeze, promotion};
 use super::fields::{duration_field, lost, outcome};
 use super::refusals::refusal;
 use crate::access::{Caller, Permission};
-use crate::service::{LockUpdate, TicketEvent, Tried};
+use crate::service::LockUpdate;
 
 /// Converts an item of a `Lock` stream. `None` ends the stream.
 pub(in crate::grpc) fn lock_response(
@@ -25,10 +23,10 @@ pub(in crate::grpc) fn lock_response(
     caller: &Caller,
 ) -> Option<v1::LockResponse> {
     Some(match update {
-        LockUpdate::Event(update) => v1::LockResponse {
+        LockUpdate::Event { event, .. } => v1::LockResponse {
             store_id,
-            wait_details: wait_details(&update, caller),
-            event: Some(lock_event(update, caller)?),
+            wait_details: wait_details(&event, caller),
+            event: Some(lock_event(event, caller)?),
         },
         LockUpdate::Draining(left) => v1::LockResponse {
             store_id,
@@ -42,29 +40,27 @@ pub(in crate::grpc) fn lock_response(
 
 /// Converts an event of the lock that was requested by the session call `id`.
 #[inline]
-pub(in crate::grpc) fn session_event(id: u64, as_of: u64, update: &TicketEvent, caller: &Caller) -> v1::SessionEvent {
+pub(in crate::grpc) fn session_event(id: u64, as_of: u64, event: &Event, caller: &Caller) -> v1::SessionEvent {
     v1::SessionEvent {
         id,
         as_of,
-        wait_details: wait_details(update, caller),
-        is_final_grant: update.details.as_ref().is_some_and(|details| details.is_final_grant),
-        event: call_event(update, caller),
+        wait_details: wait_details(event, caller),
+        is_final_grant: matches!(event, Event::Granted(grant) if grant.is_final),
+        event: call_event(event, caller),
     }
 }
 
-pub(in crate::grpc) fn try_result(tried: Tried, caller: &Caller) -> TryResult {
-    let details = tried.details.as_ref();
-    match tried.reply {
-        TryReply::Granted(grant) => TryResult::Granted(granted(grant, details)),
-        TryReply::Refused { reason, obstacle } => TryResult::Refused(refusal(reason, obstacle, cause(details), caller)),
+pub(in crate::grpc) fn try_result(reply: TryReply, caller: &Caller) -> TryResult {
+    match reply {
+        TryReply::Granted(grant) => TryResult::Granted(granted(&grant)),
+        TryReply::Refused(refused) => TryResult::Refused(refusal(&refused, caller)),
     }
 }
 
-fn lock_event(update: TicketEvent, caller: &Caller) -> Option<LockEvent> {
-    let details = update.details.as_deref();
-    Some(match update.event {
-        Event::Queued(place) => LockEvent::Queued(queued(update.ticket, &place, details)),
-        Event::Granted(grant) => LockEvent::Granted(granted(grant, details)),
+fn lock_event(event: Event, caller: &Caller) -> Option<LockEvent> {
+    Some(match event {
+        Event::Queued(place) => LockEvent::Queued(queued(&place)),
+        Event::Granted(grant) => LockEvent::Granted(granted(&grant)),
         Event::Contended { waiters } => LockEvent::Contended(v1::Contended { waiters }),
         Event::Expiring { left } => LockEvent::Expiring(v1::Expiring {
             left: duration_field(left),
@@ -73,17 +69,16 @@ fn lock_event(update: TicketEvent, caller: &Caller) -> Option<LockEvent> {
             LockEvent::RevokeRequested(revoke_requested(left, &by, &message))
         }
         Event::Lost { token, reason } => LockEvent::Lost(lost(token, &reason)),
-        Event::Refused { reason, obstacle } => LockEvent::Refused(refusal(reason, obstacle, cause(details), caller)),
+        Event::Refused(refused) => LockEvent::Refused(refusal(&refused, caller)),
         Event::Unlocked | Event::Superseded => return None,
     })
 }
 
 #[inline]
-fn call_event(update: &TicketEvent, caller: &Caller) -> Option<CallEvent> {
-    let details = update.details.as_deref();
-    Some(match &update.event {
-        Event::Queued(place) => CallEvent::Queued(queued(update.ticket, place, details)),
-        Event::Granted(grant) => CallEvent::Granted(granted(grant.clone(), details)),
+fn call_event(event: &Event, caller: &Caller) -> Option<CallEvent> {
+    Some(match event {
+        Event::Queued(place) => CallEvent::Queued(queued(place)),
+        Event::Granted(grant) => CallEvent::Granted(granted(grant)),
         Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters: *waiters }),
         Event::Expiring { left } => CallEvent::Expiring(v1::Expiring {
             left: duration_field(*left),
@@ -92,34 +87,25 @@ fn call_event(update: &TicketEvent, caller: &Caller) -> Option<CallEvent> {
             CallEvent::RevokeRequested(revoke_requested(*left, by, message))
         }
         Event::Lost { token, reason } => CallEvent::Lost(lost(*token, reason)),
-        Event::Refused { reason, obstacle } => {
-            CallEvent::Refused(refusal(*reason, obstacle.clone(), cause(details), caller))
-        }
+        Event::Refused(refused) => CallEvent::Refused(refusal(refused, caller)),
         Event::Unlocked => CallEvent::Unlocked(v1::Unlocked {}),
         Event::Superseded => return None,
     })
 }
 
-fn cause(details: Option<&EffectDetails>) -> Option<&Cause> {
-    details?.cause.as_deref()
-}
-
-pub(super) fn queued(ticket: TicketId, place: &Queued, details: Option<&EffectDetails>) -> v1::Queued {
-    let is_frozen = details.is_some_and(|details| details.freeze.is_some());
-    let paused_for = details.and_then(|details| details.paused_for);
-    let (reason, eta) = match place.reason {
-        _ if is_frozen => (v1::WaitReason::Frozen, None),
-        _ if paused_for.is_some() => (v1::WaitReason::Paused, paused_for),
-        WaitReason::Held => (v1::WaitReason::Held, place.eta),
-        WaitReason::Queue => (v1::WaitReason::Queue, place.eta),
-        WaitReason::LockDelay => (v1::WaitReason::LockDelay, place.eta),
+fn queued(place: &Queued) -> v1::Queued {
+    let reason = match place.reason {
+        WaitReason::Held => v1::WaitReason::Held,
+        WaitReason::Queue => v1::WaitReason::Queue,
+        WaitReason::LockDelay => v1::WaitReason::LockDelay,
+        WaitReason::Frozen(_) => v1::WaitReason::Frozen,
+        WaitReason::Paused => v1::WaitReason::Paused,
     };
-
     v1::Queued {
-        ticket: ticket.0,
+        ticket: place.ticket.0,
         position: place.position,
         holders: place.holders,
-        eta: eta.and_then(duration_field),
+        eta: place.eta.and_then(duration_field),
         reason: reason.into(),
     }
 }
@@ -127,9 +113,12 @@ pub(super) fn queued(ticket: TicketId, place: &Queued, details: Option<&EffectDe
 /// Returns the freeze and the promotion that explain the position of a waiter. The owner of the promoted ticket is left
 /// out unless the client may inspect the key.
 #[inline]
-fn wait_details(update: &TicketEvent, caller: &Caller) -> Option<Box<v1::WaitDetails>> {
-    let (Event::Queued(_), Some(details)) = (&update.event, &update.details) else {
-        return None;
+fn wait_details(event: &Event, caller: &Caller) -> Option<Box<v1::WaitDetails>> {
+    let Event::Queued(place) = event else { return None };
+    let frozen = match &place.reason {
+        WaitReason::Frozen(active) => Some(freeze(active)),
+        _ if place.promotion.is_some() || place.reason == WaitReason::Paused => None,
+        _ => return None,
     };
 
     let visible = |promoted: &Promotion| match caller.check(Permission::Inspect, &promoted.key) {
@@ -140,15 +129,15 @@ fn wait_details(update: &TicketEvent, caller: &Caller) -> Option<Box<v1::WaitDet
         },
     };
     Some(Box::new(v1::WaitDetails {
-        freeze: details.freeze.as_ref().map(freeze),
-        promotion: details.promotion.as_deref().map(visible),
+        freeze: frozen,
+        promotion: place.promotion.as_deref().map(visible),
     }))
 }
 
 #[inline]
-pub(super) fn granted(grant: Granted, details: Option<&EffectDetails>) -> v1::Granted {
-    let members: Vec<String> = match details {
-        Some(details) => details.members.iter().map(ToString::to_string).collect(),
+fn granted(grant: &Granted) -> v1::Granted {
+    let members: Vec<String> = match &grant.members {
+        Some(names) => names.iter().map(ToString::to_string).collect(),
         None => Vec::new(),
     };
     v1::Granted {
@@ -158,10 +147,10 @@ pub(super) fn granted(grant: Granted, details: Option<&EffectDetails>) -> v1::Gr
         ttl: duration_field(grant.ttl),
         hold_count: grant.claims,
         waited: duration_field(grant.waited),
-        previous_outcome: Some(outcome(grant.previous_outcome)),
+        previous_outcome: Some(outcome(grant.previous_outcome.clone())),
         max_hold_left: grant.max_hold_left.and_then(duration_field),
         slot: grant.permit_slot,
-        has_pool: details.is_some_and(|details| details.has_pool),
+        has_pool: grant.members.is_some(),
         member: members.first().cloned().unwrap_or_default(),
         members,
     }

@@ -61,8 +61,11 @@ pub(in crate::grpc) fn permits(mode: Mode) -> u32 {
     }
 }
 
-/// Returns the network address of the client that sent the request.
+/// Returns the network address of the client that sent the request. Clients recognize a manual hold by its address.
 pub(super) fn address(spec: &LockSpec) -> String {
+    if spec.is_manual {
+        return "by hand".to_owned();
+    }
     spec.client.as_deref().unwrap_or_default().to_owned()
 }
 

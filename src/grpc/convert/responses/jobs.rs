@@ -1,11 +1,11 @@
 //! Converts job history: runs, skips, corrections, and the *winner*, the job in whose favor a request was refused.
 
 use ticketlock_core::cause::{Winner, WinnerState};
-use ticketlock_core::job::{Correction, Job, JobRecord, Run, Skip};
+use ticketlock_core::job::{Correction, Job, JobRecord, MonitoredJob, Run, Skip};
 use ticketlock_proto::v1;
 
 use super::fields::{duration_field, timestamp};
-use crate::service::MonitoredJob;
+
 use crate::system::clock::rfc3339;
 
 /// Converts a key's job record. Returns `None` if the record is empty.
@@ -20,7 +20,7 @@ pub(in crate::grpc) fn record(record: &JobRecord) -> Option<v1::JobRecord> {
         ids_total: count(record.ids),
         latest_skip: record.latest_skip.as_deref().map(skip),
         skips_total: count(record.skips),
-        monitoring: None,
+        monitoring: record.monitoring.as_deref().map(monitored),
     })
 }
 
@@ -43,7 +43,6 @@ pub(super) fn winner(winner: &Winner) -> v1::JobSummary {
         WinnerState::Waiting => v1::JobState::Waiting,
         WinnerState::Running => v1::JobState::Running,
         WinnerState::Succeeded => v1::JobState::Succeeded,
-        _ => v1::JobState::Unspecified,
     };
     let mut summary = summary(state, &winner.owner, &winner.job);
     if winner.state == WinnerState::Succeeded {

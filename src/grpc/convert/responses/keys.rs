@@ -1,13 +1,12 @@
 //! Converts the state of a key, with its holders, its waiters and its pool.
 
 use prost::Message as _;
-use ticketlock_core::output::{HolderView, KeyDetails, KeyView, MemberView, PoolView, WaiterView};
+use ticketlock_core::output::{HolderView, KeyView, MemberView, PoolView, WaiterView};
 use ticketlock_proto::v1;
 
 use super::control::{availability, freeze, promotion};
 use super::fields::{address, duration_field, list_bytes, metadata, mode, outcome, permits};
 use super::jobs;
-use crate::service::KeyState;
 
 /// Space reserved in a response for each pool member's name.
 const MEMBER_BYTES: usize = 80;
@@ -23,38 +22,33 @@ pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
 
 /// Like [`lock_info`], but adds the details that only single-key reads return, such as freezes and jobs. Promotions may
 /// use at most a quarter of `bytes_max`, and pool member names at most half.
-pub(in crate::grpc) fn key_state(state: &KeyState, bytes_max: usize) -> v1::LockInfo {
-    let details = state.details();
-    let holders = holders_with_members(state, bytes_max / 2);
-    let waiters = state.view.waiters.iter().map(|view| waiter_with_job(view, details));
-    let mut promotions = Vec::from_iter(details.promotions.iter().map(|promoted| promotion(promoted)));
+pub(in crate::grpc) fn key_state(view: &KeyView, bytes_max: usize) -> v1::LockInfo {
+    let holders = holders_with_members(&view.holders, bytes_max / 2);
+    let waiters = view.waiters.iter().map(waiter_with_job);
+    let of_holders = view.holders.iter().filter_map(|holder| holder.promotion.as_deref());
+    let of_waiters = view.waiters.iter().filter_map(|waiter| waiter.promotion.as_deref());
+    let mut promotions = Vec::from_iter(of_holders.chain(of_waiters).map(promotion));
     while list_bytes(&promotions) > bytes_max / 4 {
         promotions.truncate(promotions.len() / 2);
     }
 
-    let mut record = jobs::record(&details.jobs);
-    if let Some(job) = &state.monitoring {
-        record.get_or_insert_default().monitoring = Some(jobs::monitored(job));
-    }
-
     let info = v1::LockInfo {
-        freeze: details.freeze.as_ref().map(freeze).map(Box::new),
+        freeze: view.freeze.as_ref().map(freeze).map(Box::new),
         promotions,
-        has_pool: details.pool.is_some(),
-        availability: availability(details.availability).into(),
-        jobs: record.map(Box::new),
-        ..tickets_of_key(&state.view, holders, waiters.collect())
+        has_pool: view.has_pool,
+        availability: availability(view.availability).into(),
+        jobs: jobs::record(&view.jobs).map(Box::new),
+        ..tickets_of_key(view, holders, waiters.collect())
     };
     shortened(info, bytes_max)
 }
 
 /// Converts a key's holders. Each gets the name of its first pool member, and also its full member list if that still
 /// fits in `bytes_left`.
-fn holders_with_members(state: &KeyState, mut bytes_left: usize) -> Vec<v1::Holder> {
-    let mut names_of_holders = state.details().members.iter().map(|(_token, names)| names.as_slice());
+fn holders_with_members(views: &[HolderView], mut bytes_left: usize) -> Vec<v1::Holder> {
     let mut holders = Vec::new();
-    for view in &state.view.holders {
-        let names = names_of_holders.next().unwrap_or_default();
+    for view in views {
+        let names = &view.members;
         let mut members = Vec::new();
         if let Some(left) = bytes_left.checked_sub((names.len() + 1) * MEMBER_BYTES) {
             members.extend(names.iter().map(ToString::to_string));
@@ -63,7 +57,7 @@ fn holders_with_members(state: &KeyState, mut bytes_left: usize) -> Vec<v1::Hold
         holders.push(v1::Holder {
             member: names.first().map(ToString::to_string).unwrap_or_default(),
             members,
-            ..holder_with_details(view, state.details())
+            ..holder_with_job(view)
         });
     }
     holders
@@ -135,19 +129,19 @@ pub(in crate::grpc) fn waiter(view: &WaiterView) -> v1::Waiter {
     }
 }
 
-pub(in crate::grpc) fn holder_with_details(view: &HolderView, details: &KeyDetails) -> v1::Holder {
-    let job = details.ticket_jobs.get(&view.ticket);
-    let withdrawn_in = details.unacknowledged_grants.get(&view.ticket).copied();
+pub(in crate::grpc) fn holder_with_job(view: &HolderView) -> v1::Holder {
+    let job = view.job.as_deref();
+
     v1::Holder {
         once: job.and_then(|job| job.once.as_deref()).map(str::to_owned),
         sequence: job.and_then(|job| job.sequence),
-        withdrawn_in: withdrawn_in.and_then(duration_field),
+        withdrawn_in: view.withdrawn_in.and_then(duration_field),
         ..holder(view)
     }
 }
 
-pub(in crate::grpc) fn waiter_with_job(view: &WaiterView, details: &KeyDetails) -> v1::Waiter {
-    let job = details.ticket_jobs.get(&view.ticket);
+pub(in crate::grpc) fn waiter_with_job(view: &WaiterView) -> v1::Waiter {
+    let job = view.job.as_deref();
     v1::Waiter {
         once: job.and_then(|job| job.once.as_deref()).map(str::to_owned),
         sequence: job.and_then(|job| job.sequence),
@@ -176,10 +170,10 @@ pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
             .iter()
             .map(|waiter| waiter.spec.owner.to_string())
             .collect(),
-        freeze: view.freeze.as_ref().map(freeze),
+        freeze: view.key.freeze.as_ref().map(freeze),
         whole_holder: view.whole_holder.as_ref().map(holder),
         available_total: count(view.available),
-        availability: availability(view.availability).into(),
+        availability: availability(view.key.availability).into(),
     }
 }
 

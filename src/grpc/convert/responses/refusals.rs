@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::deadlock::DeadlockStep;
-use ticketlock_core::output::Obstacle;
+use ticketlock_core::output::{Obstacle, Refused};
 use ticketlock_core::types::{LockSpec, RefusedReason};
 use ticketlock_proto::v1;
 
@@ -15,15 +15,11 @@ use crate::access::{Caller, Permission};
 use crate::system::clock::rfc3339;
 
 /// Converts a refusal, hiding what the caller may not inspect. If the core supplied a `cause`, the message is built
-/// from it. Most causes are also described in `obstacle`, for older clients that do not know their fields.
-pub(in crate::grpc) fn refusal(
-    reason: RefusedReason,
-    obstacle: Option<Obstacle>,
-    cause: Option<&Cause>,
-    caller: &Caller,
-) -> v1::Refused {
-    let reason = refused_reason(reason).into();
-    match cause {
+/// from it. Most causes are also described in `obstacle`, from which clients build their error messages.
+pub(in crate::grpc) fn refusal(refused: &Refused, caller: &Caller) -> v1::Refused {
+    let reason = refused_reason(refused.reason).into();
+    let obstacle = refused.obstacle.clone();
+    match refused.cause.as_deref() {
         Some(Cause::Done(winner)) => {
             let summary = match caller.check(Permission::Inspect, &winner.key) {
                 Ok(()) => jobs::winner(winner),
@@ -40,8 +36,6 @@ pub(in crate::grpc) fn refusal(
         }
         Some(Cause::Replaced(winner)) => v1::Refused {
             reason,
-            // Clients put `by` in their error message, which earlier versions of the pipeline integrations search for
-            // the winner's owner. So `by` must remain that owner.
             obstacle: Some(operator(&winner.owner, jobs::describe_winner(winner))),
             winner: Some(Box::new(jobs::winner(winner))),
             ..v1::Refused::default()

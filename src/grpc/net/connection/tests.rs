@@ -14,6 +14,7 @@ use tonic::body::Body;
 
 use super::{Connection, Connections, Peer, TrackedIo};
 use crate::access::Caller;
+use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::try_lock_request;
 use crate::grpc::net::body_limits::LimitedBody;
@@ -21,10 +22,21 @@ use crate::service::Clock;
 use crate::status::ErrorReason;
 use crate::telemetry::Telemetry;
 
+/// Opens a connection. Returns `None` if it exceeds a limit.
+fn connect_within_limit(connections: &Arc<Connections>, peer: Peer) -> Option<TrackedIo> {
+    let io = connections.admit((Box::new(duplex(1).0), peer))?;
+    io.connection.refusal().is_none().then_some(io)
+}
+
 /// Returns a connection with a keepalive timeout of 5 s: the server's end, the client's end, and its state.
 fn connected() -> (TrackedIo, DuplexStream, Arc<Connection>, Arc<Connections>) {
     let clock = Clock::new();
-    let connections = Connections::new(1, Duration::from_secs(5), clock, Telemetry::new(clock, true));
+    let connections = Connections::new(
+        1,
+        Duration::from_secs(5),
+        clock,
+        Telemetry::new(clock, &ServerConfig::default()),
+    );
     let (ours, theirs) = duplex(64);
     let io = connections
         .admit((Box::new(ours), Peer::Unknown))
@@ -81,8 +93,13 @@ async fn closing_a_connection_ends_its_reads() {
 #[tokio::test]
 async fn one_address_cannot_use_all_connections() {
     let clock = Clock::new();
-    let connections = Connections::new(4, Duration::from_secs(5), clock, Telemetry::new(clock, true));
-    let connect = |ip: [u8; 4]| connections.admit((Box::new(duplex(1).0), Peer::Address(SocketAddr::from((ip, 1)))));
+    let connections = Connections::new(
+        4,
+        Duration::from_secs(5),
+        clock,
+        Telemetry::new(clock, &ServerConfig::default()),
+    );
+    let connect = |ip: [u8; 4]| connect_within_limit(&connections, Peer::Address(SocketAddr::from((ip, 1))));
     let greedy = [connect([10, 0, 0, 1]), connect([10, 0, 0, 1])];
     assert!(greedy.iter().all(Option::is_some));
     assert!(connect([10, 0, 0, 1]).is_none());
@@ -125,7 +142,7 @@ fn only_local_clients_reenter() {
         let mut request = try_lock_request(request, &Limits::default()).expect("valid");
         connection
             .identify(&mut request, trust_owners)
-            .map_err(|failure| failure.reason)
+            .map_err(|failure| failure.reason())
     };
     assert_eq!(may_reenter("127.0.0.1:1", false), Ok(()));
     assert_eq!(may_reenter("[::ffff:127.0.0.1]:1", false), Ok(()));
@@ -137,9 +154,9 @@ fn only_local_clients_reenter() {
 #[tokio::test]
 async fn connections_are_limited() {
     let (io, _theirs, _connection, connections) = connected();
-    assert!(connections.admit((Box::new(duplex(1).0), Peer::Unknown)).is_none());
+    assert!(connect_within_limit(&connections, Peer::Unknown).is_none());
     drop(io);
-    assert!(connections.admit((Box::new(duplex(1).0), Peer::Unknown)).is_some());
+    assert!(connect_within_limit(&connections, Peer::Unknown).is_some());
 }
 
 /// Goal: a response counts as unread until its buffer is dropped. Above the limit, further responses end with an error,

@@ -16,7 +16,7 @@ use crate::grpc::locks::calls::select_keys;
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::{OperatorApi, manual_end};
 use crate::service::control::{FrozenKeys, IfLonger, Replacement};
-use crate::status::{ApiError, ErrorReason, Failure};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{ManualEnd, rfc3339};
 
 impl OperatorApi {
@@ -76,7 +76,7 @@ impl OperatorApi {
         covered.longer_keys = names(&mut keys.known.iter().filter(|key| continues_word(&scope.prefix, key)));
         covered.held_keys = names(&mut keys.held.iter());
 
-        for prefix in &self.admin.service.options().permanent_prefixes {
+        for prefix in &self.admin.service.config().permanent_prefixes {
             if scope.overlaps(&Scope::new(prefix.as_str(), false)) && covered.permanent_prefixes.len() < FEW_MAX {
                 covered.permanent_prefixes.push(prefix.clone());
             }
@@ -118,7 +118,7 @@ impl OperatorApi {
         let is_found = !thawed.ended.is_empty();
         let mut queues = Vec::new();
         for state in &thawed.queues {
-            if is_found && self.may_inspect(request, &state.view.key) {
+            if is_found && self.may_inspect(request, &state.key) {
                 let bytes_max = service.limits().reply_bytes_max / 2 / thawed.queues.len();
                 queues.push(responses::key_state(state, bytes_max));
             }
@@ -161,22 +161,22 @@ impl OperatorApi {
     }
 }
 
-fn requested_end(request: &v1::FreezeRequest) -> Result<ManualEnd, Failure> {
+fn requested_end(request: &v1::FreezeRequest) -> Result<ManualEnd, ApiError> {
     match (&request.duration, &request.at_least) {
         (Some(_), Some(_)) => {
             let problem = "cannot be combined with duration; remove one of them";
-            Err(Failure::field(ErrorReason::InvalidTtl, "at_least", problem))
+            Err(ApiError::field(ErrorReason::InvalidTtl, "at_least", problem))
         }
         (None, Some(at_least)) => manual_end("at_least", Some(at_least)),
         (duration, None) => manual_end("duration", duration.as_ref()),
     }
 }
 
-fn if_longer(request: &v1::FreezeRequest) -> Result<IfLonger, Failure> {
+fn if_longer(request: &v1::FreezeRequest) -> Result<IfLonger, ApiError> {
     match (request.at_least.is_some(), request.shorten) {
         (true, true) => {
             let problem = "cannot be combined with shorten; use duration instead, or remove shorten";
-            Err(Failure::field(ErrorReason::InvalidTtl, "at_least", problem))
+            Err(ApiError::field(ErrorReason::InvalidTtl, "at_least", problem))
         }
         (true, false) => Ok(IfLonger::Keep),
         (false, true) => Ok(IfLonger::Shorten),

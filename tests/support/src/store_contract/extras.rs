@@ -7,7 +7,6 @@ use ticketlock::store::{CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
-use ticketlock_core::options::RequestOptions;
 use ticketlock_core::record::{
     Change, EndReason, Extra, HolderState, Revoke, ShardExtras, TicketEnd, TicketExtras, TokenUnlock,
 };
@@ -27,12 +26,8 @@ pub(super) async fn check<S: Store>(new_store: &impl AsyncFn() -> S) {
     an_unsynced_commit_keeps_its_extras(&new_store().await).await;
 }
 
-/// The server refuses jobs, manual holds, freezes and pools unless the store says that it keeps them.
+/// The server refuses freezes and pools unless the store says that it keeps them.
 fn jobs_and_definitions_are_accepted(store: &impl Store) {
-    let mut options = RequestOptions::default();
-    options.job = Some(job());
-    options.is_manual = true;
-    assert!(store.can_keep(&options));
     assert!(store.keeps_definitions());
 }
 
@@ -86,7 +81,7 @@ async fn causes_stay_with_ends_and_in_the_history(store: &impl Store) {
         prefix: "".into(),
         limit: 10,
     };
-    let history = store.explained_history(query).await.expect("the history");
+    let history = store.history(query).await.expect("the history");
     let causes: Vec<_> = history.into_iter().map(|ended| ended.cause).collect();
     assert_eq!(causes, [Some(cause)]);
 }

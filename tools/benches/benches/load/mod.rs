@@ -7,7 +7,7 @@ use std::time::Duration;
 use ticketlock_core::command::{Command, LockRequest, Reply, Unlock, UnlockReply};
 use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::record::Records;
-use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, RequestId, Stream, StreamId, StreamKind, Time, Token};
+use ticketlock_core::types::{LockSpec, OnDisconnect, RequestId, Stream, StreamId, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
 
 /// The kind of client that sends the requests. It determines which deadlines each ticket has.
@@ -50,6 +50,7 @@ impl FromStr for Client {
 /// One shard and its simulated clients.
 pub struct Load {
     shard: Shard,
+    steps: Step,
     now: Time,
     /// The key that is locked and unlocked while the time is measured.
     key: Arc<str>,
@@ -64,6 +65,7 @@ impl Load {
     fn new() -> Self {
         Self {
             shard: Shard::recover(Config::default(), Records::default(), Time(1)),
+            steps: Step::default(),
             now: Time(1),
             key: Arc::from("images/hot"),
             owner: Arc::from("node-17/worker-3"),
@@ -109,8 +111,8 @@ impl Load {
         let first_deadline = self.shard.next_deadline().unwrap_or(self.now);
         self.now = first_deadline.after(Duration::from_millis(500));
         while self.shard.next_deadline().is_some_and(|deadline| deadline <= self.now) {
-            let step = self.shard.expire_due(self.now);
-            self.release(step);
+            self.shard.apply(Command::FireTimers, self.now, &mut self.steps);
+            self.release();
         }
         assert_eq!(self.holders(), 0, "some leases have not expired");
     }
@@ -141,7 +143,7 @@ impl Load {
                 Duration::from_secs(30),
             )
         };
-        let reply = self.step(Command::Lock(Box::new(request)));
+        let reply = self.step(Command::Lock(request));
         assert!(
             matches!(reply, Reply::Lock(Ok(Some(_)))),
             "a lock was refused: {reply:?}"
@@ -153,29 +155,28 @@ impl Load {
             key: Arc::clone(&self.key),
             owner: Arc::clone(&self.owner),
             token: Some(self.token),
-            request_id: None,
-            outcome: Outcome::default(),
+            ..Unlock::default()
         };
         let reply = self.step(Command::Unlock(unlock));
         assert!(
-            matches!(reply, Reply::Unlock(Ok(UnlockReply::Released { .. }))),
+            matches!(reply, Reply::Unlock(Ok(UnlockReply::Released(_)))),
             "an unlock released no lock: {reply:?}"
         );
     }
 
     fn step(&mut self, command: Command) -> Reply {
         self.now = self.now.after(Duration::from_nanos(100));
-        let mut step = self.shard.apply(command, self.now);
-        let reply = std::mem::take(&mut step.reply);
-        self.release(step);
+        let reply = self.shard.apply(command, self.now, &mut self.steps);
+        self.release();
         reply
     }
 
     /// Releases the effects of a step, and stores the token of a grant.
-    fn release(&mut self, step: Step) {
+    fn release(&mut self) {
+        self.steps.drain_changes();
         let (now, token) = (self.now, &mut self.token);
         self.shard.release(
-            step,
+            &mut self.steps,
             || now,
             |effect| {
                 if let Effect::Push {

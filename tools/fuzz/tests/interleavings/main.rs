@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use journal::MemoryJournal;
 use shuttle::future::{JoinHandle, block_on, spawn};
 use shuttle::rand::Rng as _;
@@ -26,14 +27,15 @@ use shuttle::{Config, MaxSteps, Runner};
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use ticketlock::ServerConfig;
 use ticketlock::service::{
-    Clock, DetachProbe, IdSource, LockItem, LockStream, Observer, Service, ServiceError, Session, SessionItem,
+    Clock, DetachProbe, IdSource, LockStream, LockUpdate, Observer, Service, Session, StreamItem,
 };
+use ticketlock::status::ApiError;
 use ticketlock::store::journal::{DriverError, JournalOptions, JournalStore};
 use ticketlock::store::{MemoryStore, Store};
 use ticketlock_core::command::{LockRequest, Unlock};
 use ticketlock_core::output::Event;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{DetachCause, LockSpec, Outcome, Token};
+use ticketlock_core::types::{DetachCause, LockSpec, Outcome, StreamKind, Token};
 
 /// The number of schedules per test and scheduler. The environment variable `TICKETLOCK_SCHEDULES` overrides it.
 const SCHEDULES: usize = 1_000;
@@ -112,16 +114,16 @@ fn closed_by_client() -> DetachProbe {
 }
 
 /// Waits for the grant, and returns its token.
-async fn wait_for_grant(stream: &mut LockStream) -> Result<Token, ServiceError> {
+async fn wait_for_grant(stream: &mut LockStream) -> Result<Token, ApiError> {
     loop {
         match stream.next().await {
-            Some(Ok(LockItem::Event {
+            Some(Ok(LockUpdate::Event {
                 event: Event::Granted(grant),
                 ..
             })) => return Ok(grant.token),
             Some(Ok(_)) => {}
             Some(Err(error)) => return Err(error),
-            None => return Err(ServiceError::Draining),
+            None => return Err(ApiError::Draining),
         }
     }
 }
@@ -131,13 +133,12 @@ fn unlock_of(key: &str, owner: &str, token: Token) -> Unlock {
         key: key.into(),
         owner: owner.into(),
         token: Some(token),
-        request_id: None,
-        outcome: Outcome::default(),
+        ..Unlock::default()
     }
 }
 
 /// Locks and unlocks a key. Returns the token.
-async fn lock_and_unlock(service: &Service, key: &str, owner: &str) -> Result<Token, ServiceError> {
+async fn lock_and_unlock(service: &Service, key: &str, owner: &str) -> Result<Token, ApiError> {
     let mut stream = service.lock(request(key, owner), closed_by_client()).await?;
     let token = wait_for_grant(&mut stream).await?;
     service.unlock(unlock_of(key, owner, token)).await?;
@@ -149,7 +150,7 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> bool {
     std::future::poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
 }
 
-fn spawn_client(service: &Service, key: &'static str, owner: &'static str) -> JoinHandle<Result<Token, ServiceError>> {
+fn spawn_client(service: &Service, key: &'static str, owner: &'static str) -> JoinHandle<Result<Token, ApiError>> {
     let service = service.clone();
     spawn(async move { lock_and_unlock(&service, key, owner).await })
 }
@@ -158,7 +159,7 @@ fn spawn_client(service: &Service, key: &'static str, owner: &'static str) -> Jo
 async fn check_is_empty(service: &Service, keys: &[&str]) {
     for key in keys {
         // A read waits until all earlier steps are committed.
-        let view = service.get(key, 10, None).await.expect("the shard answers");
+        let view = service.read_key(key, 10, None).await.expect("the shard answers");
         assert_eq!((view.holders.len(), view.waiters.len()), (0, 0), "{key}");
     }
 }
@@ -250,7 +251,7 @@ fn a_shutdown_ends_all_waits() {
             for client in running {
                 match client.await.expect("no panic") {
                     // `StoreUnavailable` means that the commit was in progress at the end.
-                    Ok(_) | Err(ServiceError::Draining | ServiceError::StoreUnavailable) => {}
+                    Ok(_) | Err(ApiError::Draining | ApiError::StoreUnavailable) => {}
                     Err(error) => unreachable!("unexpected error during the shutdown: {error}"),
                 }
             }
@@ -270,16 +271,16 @@ impl SessionReader {
     async fn read_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         while !is_done(self) {
             let mut items = Vec::new();
-            let poll = std::future::poll_fn(|context| self.session.poll_items(context, &mut items));
+            let poll = std::future::poll_fn(|context| self.session.poll_unread(context, &mut items));
             poll.await.expect("the session has not ended");
             for (_, item) in items {
                 match item {
-                    SessionItem::Lock {
+                    StreamItem::Lock {
                         event: Event::Granted(grant),
                         ..
                     } => self.granted.push(grant.token),
-                    SessionItem::Lock { .. } => {}
-                    SessionItem::Reply(_) => self.replies += 1,
+                    StreamItem::Lock { .. } => {}
+                    _ => self.replies += 1,
                 }
             }
         }
@@ -299,13 +300,13 @@ fn a_session_misses_no_event() {
                 replies: 0,
             };
             reader.session.received(1);
-            reader.session.lock(1, request("one", "me"));
-            reader.session.lock(2, request("two", "me too"));
+            reader.session.lock(StreamKind::Session, 1, request("one", "me"));
+            reader.session.lock(StreamKind::Session, 2, request("two", "me too"));
             reader.read_until(|reader| reader.granted.len() == 2).await;
             reader.session.heartbeat();
             reader.session.renew_next(10);
             for (call, key, owner) in [(3, "one", "me"), (4, "two", "me too")] {
-                let view = service.get(key, 0, None).await.expect("the shard answers");
+                let view = service.read_key(key, 0, None).await.expect("the shard answers");
                 let token = view.holders.first().expect("it holds").token;
                 reader.session.unlock(call, unlock_of(key, owner, token));
             }

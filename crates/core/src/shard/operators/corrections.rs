@@ -13,7 +13,7 @@ use crate::types::Time;
 
 impl Shard {
     /// Applies the correction `what` to the key's successful runs. Returns the corrected run, even if an earlier call
-    /// made the correction, or `None` if no run matches. Appends a step like [`Shard::apply_into`].
+    /// made the correction, or `None` if no run matches. Appends a step like [`Shard::apply`].
     pub fn forget(
         &mut self,
         key: &str,
@@ -36,7 +36,7 @@ impl Shard {
 
     /// Imports runs from the partition that previously owned their keys. If this shard still has a run from before it
     /// handed the key over, it keeps the version that skips fewer jobs, with the later of the two protections (R7).
-    /// Appends a step like [`Shard::apply_into`].
+    /// Appends a step like [`Shard::apply`].
     pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             for run in runs {

@@ -42,7 +42,7 @@ impl Shard {
     }
 
     /// Replaces all freezes with `wanted`. If two have the same scope, the last one wins. Appends a step like
-    /// [`Shard::apply_into`].
+    /// [`Shard::apply`].
     pub fn set_freezes(&mut self, wanted: &[ActiveFreeze], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             let mut added = BTreeMap::from_iter(wanted.iter().map(|active| (&active.freeze.scope, active)));

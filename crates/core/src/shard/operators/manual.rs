@@ -16,7 +16,6 @@ use crate::types::{LockSpec, Outcome, OutcomeStatus, RefusedReason, TicketId, Ti
 
 /// A change to a manual hold.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum ManualChange {
     /// Sets the time until the hold expires, and replaces its metadata.
     End(Duration, Box<[(String, String)]>),
@@ -29,7 +28,6 @@ pub enum ManualChange {
 
 /// A manual hold, which may still be waiting in the queue.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ManualHold {
     pub ticket: TicketId,
     pub spec: Arc<LockSpec>,
@@ -39,7 +37,7 @@ pub struct ManualHold {
 
 impl Shard {
     /// Calls `choose` to select one of the key's manual holds and a change, and applies the change. Returns the hold as
-    /// it was before. Appends a step like [`Shard::apply_into`].
+    /// it was before. Appends a step like [`Shard::apply`].
     pub fn change_chosen_hold(
         &mut self,
         key: &str,

@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Changes a pool, and grants any members that become available (M2). The step is appended as in
-    /// [`Shard::apply_into`].
+    /// [`Shard::apply`].
     ///
     /// # Errors
     /// Returns the reason if the change is rejected. The pool is then unchanged.

@@ -3,12 +3,13 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::command::Removal;
 use crate::control::{Notice, Promotion};
-use crate::output::{Obstacle, Promoted, WaiterView};
+use crate::output::{Promoted, WaiterView};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{RefusedReason, TicketId, Time};
+use crate::types::{TicketId, Time};
 
 /// Bound: how many overtaken tickets the reply lists.
 const LISTED_MAX: usize = 20;
@@ -17,12 +18,12 @@ const SKIPPED_MAX: usize = 1_000;
 
 impl Shard {
     /// Moves a waiting ticket to the front of its queue and exempts it from freezes. The step is appended as in
-    /// [`Shard::apply_into`].
+    /// [`Shard::apply`].
     ///
     /// Returns the promotion and the overtaken tickets. If `skips_overtaken` is set, the same step removes those
     /// tickets (at most 1,000) on behalf of the operator. For a ticket that already holds the lock, this returns its
     /// existing promotion, or `None` if it has none. It also returns `None` if the key has no such ticket.
-    pub fn promote_and_report(
+    pub fn promote(
         &mut self,
         key: &str,
         ticket: TicketId,
@@ -42,13 +43,10 @@ impl Shard {
             let overtaken_total = overtaken.len();
             let mut skipped_total = 0;
             if skips_overtaken {
-                let by = Obstacle::Operator {
-                    by: notice.by,
-                    message: notice.reason,
-                };
+                let by = Removal::Operator(notice);
                 // Order: back to front, because removing a waiter could cause the ticket behind it to be granted.
                 for waiter in overtaken.iter().take(SKIPPED_MAX).rev() {
-                    let removed = shard.cancel_ticket(key, waiter.ticket, RefusedReason::Revoked, by.clone(), step);
+                    let removed = shard.cancel_ticket(key, waiter.ticket, by.clone(), step);
                     skipped_total += usize::from(removed.is_some());
                 }
             }
@@ -81,16 +79,9 @@ impl Shard {
     fn overtaken_by(&self, promoted: TicketIndex, now: Time) -> Vec<WaiterView> {
         let promoted = &self.tickets[promoted];
         let queue = self.keys[promoted.key].queue.iter(&self.tickets).zip(0..);
-        let earlier = queue.filter(|((_, waiter), _)| waiter.id < promoted.id && !waiter.is_manual);
+        let earlier = queue.filter(|((_, waiter), _)| waiter.id < promoted.id && !waiter.spec.is_manual);
         let views = earlier.map(|((index, _), position)| self.waiter_view(index, position, now));
         views.collect()
-    }
-
-    /// Returns true if this ticket is waiting for the key.
-    #[must_use]
-    pub fn is_waiting(&self, key: &str, ticket: TicketId) -> bool {
-        self.find_ticket(key, ticket)
-            .is_some_and(|index| self.tickets[index].hold.is_none())
     }
 
     /// Sets a new or recovered promotion on a ticket. If the ticket is waiting, it moves to its new queue position.

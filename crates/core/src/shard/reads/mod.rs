@@ -1,6 +1,5 @@
-//! Read access to a shard: key views, surveys of the longest holds and waits, and the details attached to events and
-//! replies.
+//! Read access to a shard: key views, availability, and surveys of the longest holds and waits.
 
-mod details;
+mod availability;
 pub(super) mod survey;
 mod view;

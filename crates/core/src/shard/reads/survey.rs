@@ -16,7 +16,6 @@ const INDEX_FACTOR: usize = 4;
 
 /// A summary of a shard's keys under one prefix. A key can appear more than once in a list.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Survey {
     pub totals: Totals,
     /// False if the totals cover only some of the keys.
@@ -127,7 +126,7 @@ impl Shard {
 
 /// Returns how long a client has held its lock. Manual holds are excluded, because they are meant to be long.
 fn client_hold_duration(ticket: &Ticket, now: Time) -> Option<Duration> {
-    if ticket.is_manual {
+    if ticket.spec.is_manual {
         return None;
     }
     let hold = ticket.hold.as_ref()?;

@@ -29,11 +29,7 @@ impl Shard {
                 is_held_by_caller: caller.is_some_and(|caller| self.find_holder(key, &caller.into()).is_some()),
                 ..self.key_view(&self.keys[index], HOLDERS_MAX, waiters_limit, now)
             },
-            None => KeyView {
-                key: key.into(),
-                capacity: self.pool_state(key).map(|pool| pool.size),
-                ..KeyView::default()
-            },
+            None => self.unused_key_view(key.into(), now),
         }
     }
 
@@ -76,31 +72,9 @@ impl Shard {
     /// time, start with cursor 0 and pass in the returned cursor until it is `None`.
     #[must_use]
     pub fn contended_keys(&self, cursor: usize, count: usize) -> PartialList<(u64, Arc<str>)> {
-        self.read_contended(cursor, count, |key, found| {
-            found.push((key.queue.len(), key.name.clone()))
-        })
-    }
-
-    /// Like [`contended_keys`](Self::contended_keys), but returns an (owner, key) pair for each waiter, up to 1,000 per
-    /// key.
-    #[must_use]
-    pub fn waiting_owners(&self, cursor: usize, count: usize) -> PartialList<(Arc<str>, Arc<str>)> {
-        self.read_contended(cursor, count, |key, found| {
-            let queue = key.queue.iter(&self.tickets).take(HOLDERS_MAX);
-            found.extend(queue.map(|(_, ticket)| (ticket.spec.owner.clone(), key.name.clone())));
-        })
-    }
-
-    /// Calls `read` for up to `count` contended keys, starting at key index `cursor`, and collects the items that it
-    /// adds.
-    fn read_contended<T>(&self, cursor: usize, count: usize, read: impl Fn(&Key, &mut Vec<T>)) -> PartialList<T> {
-        let mut keys = self.contended_keys.range(cursor..);
-        let mut found = Vec::new();
-        for &key in keys.by_ref().take(count) {
-            read(&self.keys[key], &mut found);
-        }
-        let next_cursor = keys.next().copied();
-        (found, next_cursor)
+        let (keys, next_cursor) = self.scan_contended_from(cursor, count);
+        let lengths = keys.iter().map(|key| (key.waiters_total(), Arc::clone(key.name())));
+        (lengths.collect(), next_cursor)
     }
 
     /// Returns the holders that a ticket is waiting for, for deadlock detection. Returns `None` if the ticket is not
@@ -142,23 +116,38 @@ impl Shard {
         })
     }
 
+    /// Returns the view of a key without its tickets and lock delays.
+    pub(super) fn unused_key_view(&self, key: Arc<str>, now: Time) -> KeyView {
+        let pool = self.pool_state(&key);
+        KeyView {
+            capacity: pool.map(|pool| pool.size),
+            has_pool: pool.is_some(),
+            availability: self.availability(&key, now),
+            freeze: self.freeze_of(&key).cloned(),
+            jobs: self.job_record(&key),
+            key,
+            ..KeyView::default()
+        }
+    }
+
     pub(crate) fn key_view(&self, key: &Key, holders_limit: usize, waiters_limit: usize, now: Time) -> KeyView {
         let queue = key.queue.iter(&self.tickets).take(waiters_limit).zip(0..);
         let holders = key.holders.iter(&self.tickets).take(holders_limit);
         let last_delay = key.last_lock_delay();
+        let unused = self.unused_key_view(key.name.clone(), now);
         KeyView {
-            key: key.name.clone(),
             holders: holders.map(|(index, _)| self.holder_view(index, now)).collect(),
             holders_total: key.holders.len(),
-            is_held_by_caller: false,
+
             waiters: queue
                 .map(|((index, _), position)| self.waiter_view(index, position, now))
                 .collect(),
             waiters_total: key.queue.len(),
-            capacity: self.pool_state(&key.name).map(|pool| pool.size).or(key.capacity()),
+            capacity: unused.capacity.or(key.capacity()),
             lock_delay_left: last_delay.map(|delay| delay.until.since(now)),
             lock_delay_token: last_delay.map(|delay| delay.record.token),
             pending_outcome: key.outcome.as_ref().map(|pending| pending.outcome.clone()),
+            ..unused
         }
     }
 
@@ -177,6 +166,10 @@ impl Shard {
             recovered: hold.recovered,
             connected,
             last_heard: (!connected && !hold.recovered).then(|| now.since(hold.heard_at)),
+            withdrawn_in: ticket.withdrawn_in(now),
+            members: self.members_of(&ticket.spec.key, hold.token, hold.permit_slot),
+            job: ticket.job.clone(),
+            promotion: ticket.promotion.clone(),
         }
     }
 
@@ -188,6 +181,8 @@ impl Shard {
             position,
             waited: now.since(ticket.wait.since),
             connected: ticket.is_connected(),
+            job: ticket.job.clone(),
+            promotion: ticket.promotion.clone(),
         }
     }
 }

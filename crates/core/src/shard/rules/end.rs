@@ -5,10 +5,9 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::cause::Cause;
-use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
+use crate::command::{ForceReply, Refusal, Released, Removal, Unlock, UnlockReply};
 use crate::job::Interruption;
-use crate::options::WithOptions;
-use crate::output::{Event, KeyEventKind, Obstacle};
+use crate::output::{Event, KeyEventKind, Obstacle, Refused};
 use crate::record::{Change, EndReason, TicketEnd};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::timer_heap::Timer;
@@ -19,7 +18,7 @@ use crate::types::{LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, Tick
 impl Shard {
     /// Releases the claim that the unlock identifies by token or request ID. If the request is still waiting, it is
     /// removed from the queue.
-    pub(crate) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
+    pub(crate) fn unlock(&mut self, unlock: Unlock, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(token) = unlock.token else {
             return Ok(self.unlock_by_request_id(unlock, step));
         };
@@ -42,7 +41,7 @@ impl Shard {
         };
         // The token is valid but the claim is gone. An earlier attempt of this unlock may have removed it.
         let Some(claim_index) = claim_index else {
-            return Ok(self.late_unlock_reply(token, &unlock, step));
+            return Ok(self.late_unlock_reply(token, &unlock));
         };
 
         Ok(self.release_claim(index, claim_index, unlock, step))
@@ -52,32 +51,31 @@ impl Shard {
     ///
     /// If the grant was withdrawn (G3), its ticket may be back in the queue. An unlock with both the withdrawn token
     /// and the request ID cancels that ticket, because the client no longer wants the lock.
-    fn unlock_ended(&mut self, token: Token, unlock: &WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
+    fn unlock_ended(&mut self, token: Token, unlock: &Unlock, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         if let Some((index, _)) = self.find_request(identity)
             && self.tickets[index].hold.is_none()
             && self.tickets[index].wait.withdrawn_token == token
         {
             self.end_wait(index, RefusedReason::Cancelled, step);
-            let ended_by = Some(LostReason::NotAcked);
-            return UnlockReply::AlreadyReleased { ended_by };
+            return UnlockReply::already_released(Some(LostReason::NotAcked));
         }
-        self.late_unlock_reply(token, unlock, step)
+        self.late_unlock_reply(token, unlock)
     }
 
     /// Handles an unlock without a token. The request may be waiting, may hold the lock, or may have ended.
-    fn unlock_by_request_id(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
+    fn unlock_by_request_id(&mut self, unlock: Unlock, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         let Some((index, claim_index)) = self.find_request(identity) else {
             return match self.find_end(identity).map(|end| end.record.end.clone()) {
-                Some(EndReason::Lost(reason)) => UnlockReply::AlreadyReleased { ended_by: Some(reason) },
+                Some(EndReason::Lost(reason)) => UnlockReply::already_released(Some(reason)),
                 Some(EndReason::Refused(RefusedReason::Cancelled)) => UnlockReply::Cancelled,
                 Some(EndReason::Refused(_)) | None => UnlockReply::NotFound,
             };
         };
 
         if self.tickets[index].hold.is_none() {
-            let reason = if unlock.options.is_abandoned {
+            let reason = if unlock.is_abandoned {
                 RefusedReason::Disconnected
             } else {
                 RefusedReason::Cancelled
@@ -88,7 +86,7 @@ impl Shard {
 
         let reason = self.tickets[index].lost_reason(step.now);
         if self.end_if_due(index, step) {
-            return UnlockReply::AlreadyReleased { ended_by: reason };
+            return UnlockReply::already_released(reason);
         }
         self.drop_min_hold_if_unused(index, step.now);
         self.release_claim(index, claim_index, unlock, step)
@@ -104,7 +102,7 @@ impl Shard {
             EndReason::Lost(reason) => Some(reason.clone()),
             EndReason::Refused(_) => None,
         });
-        UnlockReply::AlreadyReleased { ended_by }
+        UnlockReply::already_released(ended_by)
     }
 
     /// Releases one claim for an unlock. The hold ends with its last claim.
@@ -113,41 +111,41 @@ impl Shard {
         &mut self,
         index: TicketIndex,
         claim_index: usize,
-        mut unlock: WithOptions<Unlock>,
+        mut unlock: Unlock,
         step: &mut Step,
     ) -> UnlockReply {
         self.sync_unless_safe_to_lose(index, step);
-        if unlock.options.outcome_if_detached {
-            self.fail_if_at_work(index, claim_index, &mut unlock, step);
-        }
-        if unlock.options.is_outcome_default {
-            self.fail_if_outcome_required(index, &mut unlock, step);
-        }
+        let released = Released {
+            claims: u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX),
+            was_at_work: unlock.outcome_if_detached && self.fail_if_at_work(index, claim_index, &mut unlock.outcome),
+            was_outcome_required: unlock.is_outcome_default
+                && self.fail_if_outcome_required(index, &mut unlock.outcome),
+            is_repetition: false,
+        };
         if unlock.request_id.is_none() {
             // An unlock without a request ID may come from a third party that knows the token. It needs an fsync,
             // because the holder may still be renewing and could revive the hold after a power loss (S1).
             self.sync_step(step);
-            self.remember_unlock(index, &unlock, step);
+            self.remember_unlock(index, &unlock, released, step);
         }
 
-        let claims_left = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
-        if unlock.options.is_abandoned {
+        if unlock.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
-        } else if claims_left > 0 {
-            self.keep_job_outcome(index, claim_index, unlock.request.outcome);
+        } else if released.claims > 0 {
+            self.keep_job_outcome(index, claim_index, unlock.outcome);
             let claim = self.remove_claim(index, claim_index, step.now);
             if let Some(stream) = claim.stream {
                 Self::push_event(step, stream.id, self.tickets[index].id, Event::Unlocked);
             }
-        } else if unlock.options.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
-            let outcome = self.outcome_of_hold(index, unlock.request.outcome);
+        } else if unlock.is_max_hold_reached && self.tickets[index].spec.max_hold.is_some() {
+            let outcome = self.outcome_of_hold(index, unlock.outcome);
             self.end_lost_with_outcome(index, LostReason::MaxHold, Some(outcome), step);
         } else {
-            let outcome = self.outcome_of_hold(index, unlock.request.outcome);
-            let interruption = self.interruption_of(index, &unlock.options, outcome.status);
+            let outcome = self.outcome_of_hold(index, core::mem::take(&mut unlock.outcome));
+            let interruption = self.interruption_of(index, &unlock, outcome.status);
             self.end_unlocked(index, outcome, interruption, step);
         }
-        UnlockReply::Released { claims: claims_left }
+        UnlockReply::Released(released)
     }
 
     /// Removes a claim from a hold that has several. The hold's TTL becomes the longest TTL of the other claims, but
@@ -206,8 +204,7 @@ impl Shard {
         &mut self,
         key: &str,
         ticket: TicketId,
-        reason: RefusedReason,
-        by: Obstacle,
+        by: Removal,
         step: &mut Step,
     ) -> Option<Arc<str>> {
         let index = self.find_ticket(key, ticket)?;
@@ -216,8 +213,16 @@ impl Shard {
         }
 
         let owner = self.tickets[index].spec.owner.clone();
-        let cause = by.to_cause(reason).map(Arc::new);
-        self.end_wait_because(index, reason, Some(by), cause, step);
+        let refused = match by {
+            Removal::Operator(notice) => {
+                Refused::because(RefusedReason::Revoked, Some(Arc::new(Cause::Cancelled(notice))))
+            }
+            Removal::Deadlock(cycle) => Refused {
+                obstacle: Some(Obstacle::Deadlock(cycle)),
+                ..Refused::new(RefusedReason::Deadlock)
+            },
+        };
+        self.end_wait_because(index, refused, step);
         Some(owner)
     }
 
@@ -350,28 +355,19 @@ impl Shard {
 
     /// Removes a waiter from the queue and deletes its ticket, so that it can never be granted.
     pub(crate) fn end_wait(&mut self, index: TicketIndex, reason: RefusedReason, step: &mut Step) {
-        self.end_wait_because(index, reason, None, None, step);
+        self.end_wait_because(index, Refused::new(reason), step);
     }
 
-    /// Like `end_wait`, but also reports who removed the ticket (`by`) and why. The stream, retries, watchers and the
-    /// store all get the same `cause`.
-    pub(crate) fn end_wait_because(
-        &mut self,
-        index: TicketIndex,
-        reason: RefusedReason,
-        by: Option<Obstacle>,
-        cause: Option<Arc<Cause>>,
-        step: &mut Step,
-    ) {
-        let cause = cause.as_ref();
+    /// Implements `end_wait`. The stream, retries, watchers and the store all get the same cause.
+    pub(crate) fn end_wait_because(&mut self, index: TicketIndex, refused: Refused, step: &mut Step) {
+        let reason = refused.reason;
+        let cause = refused.cause.as_ref();
         let ticket = &self.tickets[index];
         let key = ticket.key;
 
         // A waiter has exactly one claim.
         if let Some(stream) = ticket.claims[0].stream {
-            let obstacle = by.clone();
-            Self::push_event(step, stream.id, ticket.id, Event::Refused { reason, obstacle });
-            self.add_details_of_refusal(cause, step);
+            Self::push_event(step, stream.id, ticket.id, Event::Refused(refused.clone()));
         }
 
         // A `Done` rejection need not be remembered: a retry gets the same answer from the recorded run, unless an
@@ -382,8 +378,11 @@ impl Shard {
         }
 
         self.keys[key].queue.remove(&mut self.tickets, index);
-        self.publish(index, KeyEventKind::Left { reason, by }, step);
-        self.add_details_of_ended_wait(index, cause, step);
+        let left = KeyEventKind::Left {
+            refused: refused.clone(),
+            was_frozen: self.blocking_freeze(index).is_some(),
+        };
+        self.publish(index, left, step);
 
         let end = TicketEnd {
             lasted: step.now.since(self.tickets[index].wait.since),
@@ -404,7 +403,9 @@ impl Shard {
     pub(crate) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),
-            Some(_) if self.tickets[index].is_manual => self.end_manual(index, "the manual hold expired".into(), step),
+            Some(_) if self.tickets[index].spec.is_manual => {
+                self.end_manual(index, "the manual hold expired".into(), step)
+            }
             Some(reason) => self.end_lost(index, reason, step),
             None => return false,
         }
@@ -423,7 +424,7 @@ impl Shard {
         }
         self.tickets_by_number.remove(&ticket.id.0);
         self.job_tickets -= usize::from(ticket.job.is_some());
-        if ticket.is_manual {
+        if ticket.spec.is_manual {
             self.manual_tickets.remove(&index);
         }
         if matches!(ticket.spec.mode, Mode::Permits { .. }) {

@@ -17,7 +17,7 @@ use crate::types::{Outcome, StreamId, TicketId, Time, Token};
 impl Shard {
     /// Asks a holder to release its lock, and records the deadline unless the hold already has an earlier one. At the
     /// deadline, the caller must end the hold with [`Shard::enforce_revoke`]. The step is appended as in
-    /// [`Shard::apply_into`].
+    /// [`Shard::apply`].
     pub fn request_revoke(&mut self, key: &str, revoke: Revoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
             let by = revoke.by.clone();
@@ -32,7 +32,7 @@ impl Shard {
     }
 
     /// Revokes a hold whose revoke deadline has passed. If the hold has already ended, its `min_hold` and lock delay
-    /// stay in effect (T5). The step is appended as in [`Shard::apply_into`].
+    /// stay in effect (T5). The step is appended as in [`Shard::apply`].
     pub fn enforce_revoke(&mut self, due: &PendingRevoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
             let Revoke { token, by, message, .. } = due.revoke.clone();
@@ -147,7 +147,7 @@ impl Shard {
         let ticket = &mut *self.tickets[index];
         let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |span| start.after(span));
         if let Some(hold) = &mut ticket.hold
-            && !ticket.is_manual
+            && !ticket.spec.is_manual
         {
             hold.min_hold_end = hold.min_hold_end.min(start.after(ticket.spec.min_hold));
             for end in [&mut hold.max_hold_end, &mut hold.lease_end, &mut hold.promised_end] {

@@ -198,7 +198,7 @@ impl Shard {
             heard_at: now,
             waited: waited.unwrap_or_default(),
             min_hold_end: now.after(ticket.spec.min_hold),
-            lease_end: if ticket.is_manual {
+            lease_end: if ticket.spec.is_manual {
                 Time::NEVER
             } else {
                 now.after(ticket.ttl)
@@ -227,7 +227,7 @@ impl Shard {
         for (claim_index, claim) in self.tickets[index].claims.iter().enumerate() {
             if let Some(stream) = claim.stream {
                 let granted = self.granted_event(index, claim_index, step.now);
-                self.push_ticket_event(index, stream.id, Event::Granted(granted), step);
+                Self::push_event(step, stream.id, granted.ticket, Event::Granted(granted));
             }
         }
     }

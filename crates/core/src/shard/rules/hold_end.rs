@@ -23,7 +23,7 @@ impl Ticket {
     #[inline]
     pub(crate) fn hold_end(&self, now: Time) -> HoldEnd {
         let hold = self.hold();
-        let fixed_end = if self.is_manual {
+        let fixed_end = if self.spec.is_manual {
             self.wait.timeout_at
         } else {
             hold.max_hold_end

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::cause::{Cause, Winner, WinnerState};
 use crate::job::{Job, Run, Skip};
-use crate::output::Obstacle;
+use crate::output::Refused;
 use crate::record::Extra;
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
@@ -164,14 +164,8 @@ impl Shard {
 
     /// Removes a waiter in favor of another request.
     fn skip_waiter(&mut self, index: TicketIndex, cause: Cause, step: &mut Step) {
-        let cause = Arc::new(cause);
-        self.end_wait_because(
-            index,
-            RefusedReason::Replaced,
-            Obstacle::of_cause(&cause),
-            Some(cause),
-            step,
-        );
+        let refused = Refused::because(RefusedReason::Replaced, Some(Arc::new(cause)));
+        self.end_wait_because(index, refused, step);
     }
 
     /// Records a skip or a miss. The shard retains up to `keys_max` of each kind, which is also its limit on keys with

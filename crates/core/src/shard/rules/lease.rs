@@ -7,7 +7,7 @@ use core::time::Duration;
 use crate::command::Renew;
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{KeptBy, StreamId, TicketId, Time};
+use crate::types::{TicketId, Time};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RenewedBy {
@@ -18,18 +18,6 @@ enum RenewedBy {
 }
 
 impl Shard {
-    /// Changes the `kept_by` option of the claim that this stream is attached to (T6).
-    pub fn set_kept_by(&mut self, ticket: TicketId, stream: StreamId, kept_by: KeptBy) {
-        let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
-            return;
-        };
-        let mut claims = self.tickets[index].claims.iter_mut();
-        if let Some(claim) = claims.find(|claim| claim.stream.is_some_and(|open| open.id == stream)) {
-            claim.options.kept_by = kept_by;
-            self.arm_ticket_timer(index, self.now);
-        }
-    }
-
     /// Returns the time left until `max_hold` is reached, or `None` if the ticket is not a holder or has no `max_hold`.
     pub(crate) fn max_hold_left(&self, ticket: TicketId, now: Time) -> Option<Duration> {
         let index = *self.tickets_by_number.get(&ticket.0)?;

@@ -8,13 +8,13 @@ use alloc::format;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use crate::cause::Cause;
 use crate::command::{LockRequest, Refusal, TryReply};
-use crate::control::Notice;
-use crate::options::{RequestOptions, WithOptions};
-use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
+use crate::control::{ActiveFreeze, Notice};
+use crate::options::LockOptions;
+use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, Refused, WaitReason};
 use crate::record::{EndReason, HolderState};
 use crate::shard::rules::grant::GrantCause;
+use crate::shard::state::ack::Ack;
 use crate::shard::state::lookup::RequestIdentity;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::{Claim, Key, KeyIndex, Occupancy, RememberedEnd, Ticket, TicketIndex, Wait};
@@ -23,33 +23,18 @@ use crate::types::{
     EventOptions, LockSpec, Mode, OnDisconnect, RefusedReason, SameOwner, Stream, StreamKind, TicketId, Time,
 };
 
-type Request = WithOptions<LockRequest>;
-
-/// The reply to a `TryLock`, and the cause of the rejection, if any.
-pub(crate) struct Tried {
-    pub reply: TryReply,
-    pub cause: Option<Arc<Cause>>,
-}
-
-impl Tried {
-    fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, cause: Option<Arc<Cause>>) -> Self {
-        let reply = TryReply::Refused { reason, obstacle };
-        Self { reply, cause }
-    }
-}
-
 impl Shard {
     /// Handles a `Lock` request. Returns the ticket that the request's stream is now attached to, or `None` if the
     /// stream gets a single, final event instead.
-    pub(crate) fn lock(&mut self, request: &Request, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
-        let refused = |reason, obstacle| Event::Refused { reason, obstacle };
+    pub(crate) fn lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
+        let not_held = || Event::Refused(Refused::new(RefusedReason::NotHeld));
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
             if request.attach_only && self.tickets[index].hold.is_none() && self.is_in_doubt(index) {
                 // The store may have lost a grant to this waiter, so the client may believe that it holds the lock
                 // (S3).
                 self.end_wait(index, RefusedReason::Disconnected, step);
-                self.push_final_event(request, refused(RefusedReason::NotHeld, None), None, step);
+                push_final_event(request, not_held(), step);
                 return Ok(None);
             }
             self.attach(index, claim_index, request, step)?;
@@ -60,24 +45,23 @@ impl Shard {
             let token = record.token.unwrap_or_default();
             let event = match record.end.clone() {
                 EndReason::Lost(reason) => Event::Lost { token, reason },
-                EndReason::Refused(reason) => refused(reason, cause.as_deref().and_then(Obstacle::of_cause)),
+                EndReason::Refused(reason) => Event::Refused(Refused::because(reason, cause.clone())),
             };
-            self.push_final_event(request, event, cause.as_ref(), step);
+            push_final_event(request, event, step);
             return Ok(None);
         }
 
         if let Some(event) = self.missed_unlock(request, identity.hash) {
-            self.push_final_event(request, event, None, step);
+            push_final_event(request, event, step);
             return Ok(None);
         }
 
-        if let Some(cause) = self.check_job(request, step) {
-            let event = refused(RefusedReason::Replaced, Obstacle::of_cause(&cause));
-            self.push_final_event(request, event, Some(&cause), step);
+        if let Some(skipped) = self.check_job(request, step) {
+            push_final_event(request, Event::Refused(skipped), step);
             return Ok(None);
         }
         if request.attach_only {
-            self.push_final_event(request, refused(RefusedReason::NotHeld, None), None, step);
+            push_final_event(request, not_held(), step);
             return Ok(None);
         }
 
@@ -85,7 +69,7 @@ impl Shard {
             let granted = self.granted_event(index, self.newest_claim(index), step.now);
             self.start_lease_on_release(index, step);
             if let Some(stream) = request.stream {
-                self.push_ticket_event(index, stream.id, Event::Granted(granted), step);
+                Self::push_event(step, stream.id, granted.ticket, Event::Granted(granted));
             }
             return Ok(Some(self.tickets[index].id));
         }
@@ -96,8 +80,7 @@ impl Shard {
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
             self.record_busy(request, step);
-            let event = refused(RefusedReason::WouldWait, Some(obstacle));
-            self.push_final_event(request, event, self.busy_cause(&request.spec.key).as_ref(), step);
+            push_final_event(request, Event::Refused(self.would_wait(request, Some(obstacle))), step);
             return Ok(None);
         }
 
@@ -109,39 +92,39 @@ impl Shard {
     }
 
     /// Grants the lock if `lock` would not have to wait, and rejects the request otherwise (Q5).
-    pub(crate) fn try_lock(&mut self, request: &Request, step: &mut Step) -> Result<Tried, Refusal> {
+    pub(crate) fn try_lock(&mut self, request: &LockRequest, step: &mut Step) -> Result<TryReply, Refusal> {
         let identity = self.identity_of(&request.spec);
         if let Some((index, claim_index)) = self.find_retried(identity, request, step)? {
             if self.tickets[index].hold.is_some() {
                 // The first attempt may have been a `Lock` request that is not safe to lose (S1).
                 self.sync_step(step);
                 self.acknowledge_by_retry(index, step);
-                return Ok(self.granted_result(index, claim_index, step.now));
+                return Ok(TryReply::Granted(self.granted_event(index, claim_index, step.now)));
             }
             let obstacle = self.find_obstacle(&request.spec.key, request.spec.mode, step.now);
-            return Ok(self.would_wait_result(request, obstacle));
+            return Ok(TryReply::Refused(self.would_wait(request, obstacle)));
         }
 
         if self.find_end(identity).is_some() {
-            return Ok(Tried::refused(RefusedReason::NotHeld, None, None));
+            return Ok(TryReply::Refused(Refused::new(RefusedReason::NotHeld)));
         }
-        if let Some(cause) = self.check_job(request, step) {
-            return Ok(Tried::refused(
-                RefusedReason::Replaced,
-                Obstacle::of_cause(&cause),
-                Some(cause),
-            ));
+        if let Some(skipped) = self.check_job(request, step) {
+            return Ok(TryReply::Refused(skipped));
         }
 
         if let Some(index) = self.reenter(request, identity.hash, step)? {
-            return Ok(self.granted_result(index, self.newest_claim(index), step.now));
+            return Ok(TryReply::Granted(self.granted_event(
+                index,
+                self.newest_claim(index),
+                step.now,
+            )));
         }
 
         self.check_capacity(&request.spec)?;
         self.check_job_id(request, step)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             self.record_busy(request, step);
-            return Ok(self.would_wait_result(request, Some(obstacle)));
+            return Ok(TryReply::Refused(self.would_wait(request, Some(obstacle))));
         }
 
         let index = self.enqueue(request, identity.hash, step)?;
@@ -149,7 +132,7 @@ impl Shard {
             self.tickets[index].hold.is_some(),
             "internal error: nothing blocks the request, but the lock was not granted"
         );
-        Ok(self.granted_result(index, 0, step.now))
+        Ok(TryReply::Granted(self.granted_event(index, 0, step.now)))
     }
 
     /// Acknowledges a pending grant, because a `TryLock` is about to report its whole lease (G3, T2).
@@ -171,36 +154,28 @@ impl Shard {
         self.tickets[index].claims.len() - 1
     }
 
-    fn granted_result(&self, index: TicketIndex, claim_index: usize, now: Time) -> Tried {
-        let reply = TryReply::Granted(self.granted_event(index, claim_index, now));
-        Tried { reply, cause: None }
+    fn would_wait(&self, request: &LockRequest, obstacle: Option<Obstacle>) -> Refused {
+        Refused {
+            reason: RefusedReason::WouldWait,
+            obstacle,
+            cause: self.busy_cause(&request.spec.key),
+        }
     }
 
-    fn would_wait_result(&self, request: &Request, obstacle: Option<Obstacle>) -> Tried {
-        Tried::refused(RefusedReason::WouldWait, obstacle, self.busy_cause(&request.spec.key))
-    }
-
-    /// Skips the request if it is a job that must not run, and returns the cause (R2 to R4).
+    /// Skips the request if it is a job that must not run, and returns why (R2 to R4).
     #[inline]
-    fn check_job(&mut self, request: &Request, step: &mut Step) -> Option<Arc<Cause>> {
+    fn check_job(&mut self, request: &LockRequest, step: &mut Step) -> Option<Refused> {
         let job = request.options.job.as_ref()?;
-        self.skip_new_job(&request.spec, job, step)
+        let cause = self.skip_new_job(&request.spec, job, step)?;
+        Some(Refused::because(RefusedReason::Replaced, Some(cause)))
     }
 
     /// Rejects the request if it is a job whose `once` ID cannot be retained (R7).
     #[inline]
-    fn check_job_id(&mut self, request: &Request, step: &mut Step) -> Result<(), Refusal> {
+    fn check_job_id(&mut self, request: &LockRequest, step: &mut Step) -> Result<(), Refusal> {
         match &request.options.job {
             Some(job) => self.check_room_for_id(&request.spec.key, job, step),
             None => Ok(()),
-        }
-    }
-
-    /// Sends a single, final event to the stream of a request that has no ticket.
-    fn push_final_event(&self, request: &Request, event: Event, cause: Option<&Arc<Cause>>, step: &mut Step) {
-        if let Some(stream) = request.stream {
-            Self::push_event(step, stream.id, TicketId::default(), event);
-            self.add_details_of_refusal(cause, step);
         }
     }
 
@@ -241,7 +216,7 @@ impl Shard {
         // A client that has been disconnected for too long is skipped, so it does not delay this request.
         let mut queue = <TicketList>::iter_from(&self.tickets, key.queue.after_skipped(&self.tickets));
         let ahead = queue.find(|(_, ticket)| !ticket.is_skipped(now));
-        ahead.map(|(index, _)| Obstacle::Waiter(self.waiter_view(index, 0, now)))
+        ahead.map(|(index, _)| Obstacle::Waiter(Box::new(self.waiter_view(index, 0, now))))
     }
 
     /// Returns the obstacle on a key that has no room for `mode`: its first holder, unless only lock delays block the
@@ -253,32 +228,48 @@ impl Shard {
         }
         let delay_left = key.last_lock_delay().map(|delay| delay.until.since(now));
         match key.holders.head() {
-            Some(index) if delay_left.is_none() || !held.admits(mode) => Obstacle::Holder(self.holder_view(index, now)),
+            Some(index) if delay_left.is_none() || !held.admits(mode) => {
+                Obstacle::Holder(Box::new(self.holder_view(index, now)))
+            }
             _ => Obstacle::LockDelay {
                 left: delay_left.unwrap_or_default(),
             },
         }
     }
 
-    /// Builds the `Queued` event for a waiter. `WaitReason` has no variant for a freeze, so a frozen key is reported as
-    /// `Held`, and the event's details name the freeze.
+    /// Builds the `Queued` event for a waiter.
     pub(crate) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
-        let key = &self.keys[self.tickets[index].key];
-        let reason = if position > 0 {
-            WaitReason::Queue
+        let ticket = &self.tickets[index];
+        let key = &self.keys[ticket.key];
+        let turns = u32::try_from(position + 1).unwrap_or(u32::MAX);
+        let estimate = key.mean_hold.map(|mean| mean.saturating_mul(turns));
+        let (reason, eta) = if let Some(freeze) = self.blocking_freeze(index) {
+            (WaitReason::Frozen(freeze.clone()), None)
+        } else if let Some(left) = self.pause_left(self.now) {
+            (WaitReason::Paused, Some(left))
+        } else if position > 0 {
+            (WaitReason::Queue, estimate)
         } else if key.holders.is_empty() && !key.lock_delays.is_empty() {
-            WaitReason::LockDelay
+            (WaitReason::LockDelay, estimate)
         } else {
-            WaitReason::Held
+            (WaitReason::Held, estimate)
         };
 
-        let turns = u32::try_from(position + 1).unwrap_or(u32::MAX);
+        let promotion = key.last_promotion.as_ref();
         Queued {
+            ticket: ticket.id,
             position,
             holders: key.holders.len(),
-            eta: key.mean_hold.map(|mean| mean.saturating_mul(turns)),
+            eta,
             reason,
+            promotion: promotion.filter(|promotion| promotion.number > ticket.id.0).cloned(),
         }
+    }
+
+    /// Returns the freeze that blocks a waiter, if any (F1).
+    pub(crate) fn blocking_freeze(&self, index: TicketIndex) -> Option<&ActiveFreeze> {
+        let ticket = &self.tickets[index];
+        self.freeze_of(&ticket.spec.key).filter(|_| ticket.promotion.is_none())
     }
 
     /// Builds the `Granted` event for one of a holder's claims.
@@ -287,6 +278,10 @@ impl Shard {
         let ticket = &self.tickets[index];
         let hold = ticket.hold();
         let left = hold.max_hold_end.since(now);
+        let key = &ticket.spec.key;
+        let members = self
+            .pool(key)
+            .map(|_| self.members_of(key, hold.token, hold.permit_slot));
         Granted {
             ticket: ticket.id,
             token: hold.token,
@@ -297,6 +292,8 @@ impl Shard {
             previous_outcome: hold.previous_outcome.clone(),
             max_hold_left: ticket.spec.max_hold.map(|_| left),
             permit_slot: hold.permit_slot,
+            members: members.map(Into::into),
+            is_final: hold.ack == Ack::Final && hold.is_unannounced,
         }
     }
 
@@ -305,7 +302,7 @@ impl Shard {
         &mut self,
         index: TicketIndex,
         claim_index: usize,
-        request: &Request,
+        request: &LockRequest,
         step: &mut Step,
     ) -> Result<(), Refusal> {
         if self.tickets[index].seen_in != self.period {
@@ -335,7 +332,7 @@ impl Shard {
             }
         }
 
-        // Take the job from the retry, because an older server version may have rewritten the record without it.
+        // Take the job from the retry, because a stored record may lack it.
         let has_become_job = self.adopt_job(index, request.options.job.as_ref());
         if has_become_job || is_record_changed {
             self.mark_lease_dirty(index, step);
@@ -354,7 +351,7 @@ impl Shard {
         claim_index: usize,
         stream: Option<Stream>,
         events: EventOptions,
-        options: RequestOptions,
+        options: LockOptions,
         step: &mut Step,
     ) {
         let ticket = &mut self.tickets[index];
@@ -409,17 +406,17 @@ impl Shard {
     #[must_use]
     pub fn is_reentry(&self, spec: &LockSpec) -> bool {
         let holder = self.find_holder(&spec.key, &spec.owner);
-        spec.same_owner == SameOwner::Reenter && holder.is_some_and(|index| !self.tickets[index].is_manual)
+        spec.same_owner == SameOwner::Reenter && holder.is_some_and(|index| !self.tickets[index].spec.is_manual)
     }
 
     /// Applies the `same_owner` policy if the owner already holds the key (C2). Returns the holder's ticket if the
     /// request reentered its hold.
-    fn reenter(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
+    fn reenter(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
         let holder = self.find_holder(&request.spec.key, &request.spec.owner);
-        let Some(index) = holder.filter(|&index| !self.tickets[index].is_manual) else {
+        let Some(index) = holder.filter(|&index| !self.tickets[index].spec.is_manual) else {
             return Ok(None);
         };
         if self.end_if_due(index, step) {
@@ -472,7 +469,7 @@ impl Shard {
     fn find_retried(
         &mut self,
         identity: RequestIdentity<'_>,
-        request: &Request,
+        request: &LockRequest,
         step: &mut Step,
     ) -> Result<Option<(TicketIndex, usize)>, Refusal> {
         // A retry must not revive an expired hold whose timer has not fired yet (T1).
@@ -492,7 +489,7 @@ impl Shard {
 
     /// Creates a ticket at the tail of the queue, and grants every eligible waiter. If the new ticket has to wait, its
     /// queue position is sent to its stream.
-    fn enqueue(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
+    fn enqueue(&mut self, request: &LockRequest, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
         let key = self.get_or_create_key(&request.spec.key);
         let limit = self.config.waiters_max;
         // Bound: the number of waiters per key.
@@ -524,7 +521,7 @@ impl Shard {
         Ok(index)
     }
 
-    fn new_ticket(&self, request: &Request, hash: u64, number: u64, key: KeyIndex, now: Time) -> Ticket {
+    fn new_ticket(&self, request: &LockRequest, hash: u64, number: u64, key: KeyIndex, now: Time) -> Ticket {
         Ticket {
             id: TicketId(number),
             order: number,
@@ -535,7 +532,7 @@ impl Shard {
             wait: Wait::new(now, request.spec.wait_timeout, self.config.away_wait),
             hold: None,
             links: Default::default(),
-            is_manual: request.options.is_manual,
+
             job: None,
             promotion: None,
             seen_in: self.period,
@@ -556,7 +553,7 @@ impl Shard {
         let number = ticket.id.0;
         let index = self.tickets.insert(ticket);
         self.tickets_by_number.insert(number, index);
-        if self.tickets[index].is_manual {
+        if self.tickets[index].spec.is_manual {
             self.manual_tickets.insert(index);
         }
         self.index_claims(index, 0);
@@ -576,8 +573,15 @@ impl Shard {
     }
 }
 
+/// Sends a single, final event to the stream of a request that has no ticket.
+fn push_final_event(request: &LockRequest, event: Event, step: &mut Step) {
+    if let Some(stream) = request.stream {
+        Shard::push_event(step, stream.id, TicketId::default(), event);
+    }
+}
+
 #[inline]
-fn new_claim(request: &Request, hash: u64) -> Claim {
+fn new_claim(request: &LockRequest, hash: u64) -> Claim {
     let holder_state = if request.options.reports_detach {
         HolderState::AtWork
     } else {

@@ -5,7 +5,6 @@ use alloc::sync::Arc;
 use crate::cause::{Cause, Miss};
 use crate::command::LockRequest;
 use crate::job::Skip;
-use crate::options::WithOptions;
 use crate::record::{EndReason, Extra, TicketEnd};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
@@ -55,7 +54,7 @@ impl Shard {
 
     /// Records a miss for a job that is rejected because it would have to wait. Does nothing if the request is not a
     /// job.
-    pub(crate) fn record_busy(&mut self, request: &WithOptions<LockRequest>, step: &mut Step) {
+    pub(crate) fn record_busy(&mut self, request: &LockRequest, step: &mut Step) {
         let Some(job) = &request.options.job else { return };
         let spec = &request.spec;
         let cause = Cause::Missed(Miss {

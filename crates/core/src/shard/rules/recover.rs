@@ -17,7 +17,7 @@ use slab::Slab;
 
 use crate::command::Reattach;
 use crate::config::Config;
-use crate::options::RequestOptions;
+use crate::options::LockOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, HolderState, Records, TicketRecord};
 use crate::shard::state::ack::Ack;
 use crate::shard::state::freeze_index::Freezes;
@@ -143,7 +143,7 @@ impl Shard {
 
     /// Reattaches a stream that stayed open during a recovery to its ticket. Returns false if the request has ended, or
     /// if another stream has already replaced this one.
-    pub(crate) fn reattach(&mut self, reattach: &Reattach, options: RequestOptions, step: &mut Step) -> bool {
+    pub(crate) fn reattach(&mut self, reattach: Reattach, step: &mut Step) -> bool {
         let found = self.tickets_by_number.get(&reattach.ticket.0).copied();
         let Some(index) = found.filter(|index| self.tickets[*index].id == reattach.ticket) else {
             return false;
@@ -158,7 +158,7 @@ impl Shard {
             claim_index,
             Some(reattach.stream),
             reattach.events,
-            options,
+            reattach.options,
             step,
         );
         true
@@ -189,7 +189,7 @@ impl Shard {
 
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
         if let Some(asked) = record.spec.wait_timeout
-            && record.spec.is_manual()
+            && record.spec.is_manual
         {
             // A manual hold has no client, so no idle periods are deducted.
             wait.timeout_at = self.now.after(asked);
@@ -207,7 +207,7 @@ impl Shard {
             wait,
             hold: hold.map(|hold| Box::new(self.recover_hold(hold, record, start))),
             links: Default::default(),
-            is_manual: record.spec.stored_options().is_manual,
+
             job: None,
             promotion: None,
             seen_in: record.seen_in,
@@ -250,10 +250,10 @@ impl Shard {
     fn recover_claim(&self, record: &ClaimRecord, promised: Time, start: Time) -> Claim {
         let recovery = start.after(self.config.recovery_grace);
         let is_held = promised > Time::default();
-        let options = record.spec.stored_options();
+
         let kept_until = match record.spec.on_disconnect {
             OnDisconnect::Grace(grace) => recovery.max(start.after(grace)).max(promised),
-            OnDisconnect::Lease if is_held || options.is_manual => Time::NEVER,
+            OnDisconnect::Lease if is_held || record.spec.is_manual => Time::NEVER,
             OnDisconnect::Release | OnDisconnect::Lease => recovery.max(promised),
         };
 
@@ -265,7 +265,7 @@ impl Shard {
             ttl: record.ttl,
             events: EventOptions::default(),
             kept_until,
-            options,
+            options: LockOptions::default(),
             holder_state: HolderState::Unstated,
         }
     }
@@ -277,7 +277,7 @@ impl Shard {
             .max_hold
             .map_or(Time::NEVER, |max_hold| start.after(max_hold));
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
-        let is_manual = ticket.spec.stored_options().is_manual;
+        let is_manual = ticket.spec.is_manual;
         let has_outcome = record.unacked && record.previous_outcome != Outcome::default();
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
 

@@ -2,7 +2,7 @@
 //!
 //! "Release" here means making a step visible to clients. For unlocking, see `end`.
 
-use crate::output::{Effect, EffectDetails, Event, LeaseStart};
+use crate::output::{Effect, Event, LeaseStart};
 use crate::shard::{Shard, Step};
 use crate::types::Time;
 
@@ -10,27 +10,12 @@ use crate::types::Time;
 const KEPT_CAPACITY_MAX: usize = 256;
 
 impl Shard {
-    /// Sends a step's events and starts the leases that it grants. The step's changes must already be committed.
+    /// Sends the events of the oldest step in `steps`, which must be committed, and starts the leases that it grants.
     ///
     /// A client measures its lease from the last of its messages that reached the server before the grant was sent. The
     /// server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire
     /// before its step is released.
-    pub fn release(&mut self, mut step: Step, clock: impl Fn() -> Time, send: impl FnMut(Effect)) {
-        self.release_next(&mut step, clock, send);
-    }
-
-    /// Like [`Shard::release`], but releases only the oldest of the steps that [`Shard::apply_into`] has accumulated.
-    pub fn release_next(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
-        self.release_with_details(steps, clock, |effect, _| send(effect));
-    }
-
-    /// Like [`Shard::release_next`], but also passes each effect's details, if any, to `send`.
-    pub fn release_with_details(
-        &mut self,
-        steps: &mut Step,
-        clock: impl Fn() -> Time,
-        mut send: impl FnMut(Effect, Option<&EffectDetails>),
-    ) {
+    pub fn release(&mut self, steps: &mut Step, clock: impl Fn() -> Time, mut send: impl FnMut(Effect)) {
         if !steps.lengths.is_empty() {
             self.oldest_pending_step = self.oldest_pending_step.wrapping_add(1);
         }
@@ -55,17 +40,9 @@ impl Shard {
                 granted.max_hold_left = Some(left);
             }
 
-            let details = steps
-                .details
-                .front()
-                .filter(|next| next.effect_number == steps.first_effect);
             if let Some(effect) = steps.effects.pop_front() {
-                send(effect, details.map(|numbered| &numbered.details));
+                send(effect);
             }
-            if details.is_some() {
-                steps.details.pop_front();
-            }
-            steps.first_effect += 1;
         }
 
         let mut sent_at = None;

@@ -4,10 +4,10 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::command::Unlock;
 use crate::control::Notice;
 use crate::job::{Interruption, Job, JobRecord, Run, RunLimits};
-use crate::options::RequestOptions;
-use crate::output::EffectDetails;
+use crate::output::{Effect, FinishedRun};
 use crate::record::{Extra, TicketEnd};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
@@ -80,6 +80,7 @@ impl Shard {
             ids: runs.id_count(),
             latest_skip: skips.last().cloned(),
             skips: skips.len(),
+            monitoring: None,
         }
     }
 
@@ -120,12 +121,7 @@ impl Shard {
     /// Determines whether a job that unlocks with this `status` was interrupted by a deliberate stop or an operator's
     /// revoke.
     #[inline]
-    pub(crate) fn interruption_of(
-        &self,
-        index: TicketIndex,
-        unlock: &RequestOptions,
-        status: OutcomeStatus,
-    ) -> Interruption {
+    pub(crate) fn interruption_of(&self, index: TicketIndex, unlock: &Unlock, status: OutcomeStatus) -> Interruption {
         let ticket = &self.tickets[index];
         let Some(job) = &ticket.job else {
             return Interruption::default();
@@ -156,7 +152,7 @@ impl Shard {
     }
 
     /// Records a job's hold as a run. Call this immediately after publishing the end of the hold, because the run is
-    /// attached to that event's details.
+    /// attached to that event.
     pub(crate) fn record_run(
         &mut self,
         index: TicketIndex,
@@ -187,9 +183,13 @@ impl Shard {
         }
         let run = self.put_run(run, step);
 
-        let mut details = EffectDetails::default();
+        let mut finished = FinishedRun {
+            run: Arc::clone(&run),
+            forgotten_keys: Vec::new(),
+            forgotten_ids: Vec::new(),
+        };
         for _ in 0..EVICTIONS_PER_INSERT_MAX {
-            self.evict_excess(&key, &mut details, step);
+            self.evict_excess(&key, &mut finished, step);
         }
 
         if run.is_binding() {
@@ -198,8 +198,10 @@ impl Shard {
 
         // `mark_gap` may have replaced the record.
         let stored = self.runs_of(&key).last().filter(|latest| latest.token == run.token);
-        details.run = Some(stored.cloned().unwrap_or(run));
-        step.add_details(details);
+        finished.run = stored.cloned().unwrap_or(run);
+        if let Some(Effect::Publish(end_of_hold)) = step.effects.back_mut() {
+            end_of_hold.finished = Some(Arc::new(finished));
+        }
     }
 
     /// Persists a run under a new record number, replacing any run with the same token.
@@ -213,21 +215,21 @@ impl Shard {
     }
 
     /// Evicts at most one run of `key`, one `once` ID and one other key, each only if its limit is exceeded. Reports
-    /// the evicted IDs, and an evicted key that had a binding run, in `details`.
-    fn evict_excess(&mut self, key: &Arc<str>, details: &mut EffectDetails, step: &mut Step) {
+    /// the evicted IDs, and an evicted key that had a binding run, in `finished`.
+    fn evict_excess(&mut self, key: &Arc<str>, finished: &mut FinishedRun, step: &mut Step) {
         let mut forgotten = Vec::new();
         forgotten.extend(self.runs.remove_excess_run(key));
         forgotten.extend(self.runs.remove_excess_id());
         for run in &forgotten {
             self.mark_gap(&run.spec.key, step);
             if run.has_id() {
-                details.forgotten_ids.push(Arc::clone(run));
+                finished.forgotten_ids.push(Arc::clone(run));
             }
         }
 
         if let Some(runs) = self.runs.remove_excess_key(key) {
             if let Some(binding) = runs.iter().find(|run| run.is_binding()) {
-                details.forgotten_keys.push(Arc::clone(&binding.spec.key));
+                finished.forgotten_keys.push(Arc::clone(&binding.spec.key));
             }
             forgotten.extend(runs);
         }

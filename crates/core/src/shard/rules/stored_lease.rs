@@ -12,7 +12,6 @@ use crate::types::Time;
 
 impl Shard {
     /// From now on, persists short grants as already acknowledged, so that the actual ack changes no record (G8).
-    #[doc(hidden)]
     pub fn presume_acks(&mut self) {
         self.presumes_acks = true;
     }
@@ -22,7 +21,6 @@ impl Shard {
     /// `pending` must contain all unreleased steps.
     ///
     /// Do not call this if failover is possible, because another server may already have started its recovery.
-    #[doc(hidden)]
     pub fn renew_at_once(&mut self, renew: &Renew, now: Time, pending: &Step) -> Option<Duration> {
         let index = self.find_covered_hold(renew, now, pending)?;
         // Order: a client that has retried its lock request must receive the grant before this reply.
@@ -33,7 +31,6 @@ impl Shard {
     }
 
     /// Like [`Shard::renew_at_once`], but for one of the holds that a heartbeat renews.
-    #[doc(hidden)]
     pub fn heartbeat_at_once(&mut self, renew: &Renew, now: Time, pending: &Step) -> Option<Duration> {
         let index = self.find_covered_hold(renew, now, pending)?;
         // A heartbeat does not prove that the client has received the grant (G3).

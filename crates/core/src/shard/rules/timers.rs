@@ -1,7 +1,7 @@
 //! Handles lease expiry and other deadlines, with at most one timer per ticket and per key (rules T1 to T3). A renewal
 //! does not postpone the timer; the timer fires at the old deadline and is then rearmed.
 
-use crate::output::Event;
+use crate::output::{Event, Refused};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::{Timer, TimerEntry};
@@ -114,7 +114,7 @@ impl Shard {
                 .frozen_cause(&ticket.spec.key)
                 .filter(|_| ticket.promotion.is_none())
                 .or_else(|| self.paused_cause());
-            self.end_wait_because(index, RefusedReason::WaitTimeout, None, cause, step);
+            self.end_wait_because(index, Refused::because(RefusedReason::WaitTimeout, cause), step);
         } else if is_dropped_at_turn || ticket.leaves_queue_at() <= now || ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, step);
         } else {

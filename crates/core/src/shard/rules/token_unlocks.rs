@@ -6,9 +6,8 @@
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use crate::command::{LockRequest, Renew, Unlock, UnlockReply};
-use crate::options::WithOptions;
-use crate::output::Event;
+use crate::command::{LockRequest, Released, Renew, Unlock, UnlockReply};
+use crate::output::{Event, Refused};
 use crate::record::{Extra, HolderState, TicketExtras, TokenUnlock};
 use crate::shard::state::{Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
@@ -41,33 +40,32 @@ impl Shard {
         }
     }
 
-    /// Turns an unlock's outcome into a failure if the claim's client is still at work (G7).
-    pub(crate) fn fail_if_at_work(&self, index: TicketIndex, claim_index: usize, unlock: &mut Unlock, step: &mut Step) {
-        step.unlock.was_at_work = self.tickets[index].is_at_work(claim_index);
-        if step.unlock.was_at_work && unlock.outcome.status != OutcomeStatus::Failure {
-            unlock.outcome = Outcome {
-                status: OutcomeStatus::Failure,
-                note: "released by another process while the holder was still running".into(),
-            };
+    /// Returns true if the claim's client is still at work, and then turns the unlock's outcome into a failure (G7).
+    pub(crate) fn fail_if_at_work(&self, index: TicketIndex, claim_index: usize, outcome: &mut Outcome) -> bool {
+        let is_at_work = self.tickets[index].is_at_work(claim_index);
+        if is_at_work {
+            fail(
+                outcome,
+                "released by another process while the holder was still running",
+            );
         }
+        is_at_work
     }
 
-    /// Turns an outcome that the application did not choose into a failure, if a success would make other requests skip
-    /// the job (G7).
-    pub(crate) fn fail_if_outcome_required(&self, index: TicketIndex, unlock: &mut Unlock, step: &mut Step) {
+    /// Returns true if a success would make other requests skip the job, and then turns the outcome, which the
+    /// application did not choose, into a failure (G7).
+    pub(crate) fn fail_if_outcome_required(&self, index: TicketIndex, outcome: &mut Outcome) -> bool {
         let job = self.tickets[index].job.as_ref();
-        step.unlock.was_outcome_required = job.is_some_and(|job| job.has_conditions());
-        if step.unlock.was_outcome_required && unlock.outcome.status != OutcomeStatus::Failure {
-            unlock.outcome = Outcome {
-                status: OutcomeStatus::Failure,
-                note: "released without saying whether the job succeeded".into(),
-            };
+        let is_required = job.is_some_and(|job| job.has_conditions());
+        if is_required {
+            fail(outcome, "released without saying whether the job succeeded");
         }
+        is_required
     }
 
     /// Remembers an unlock without a request ID, just before it ends a hold's only claim (C4). Stores nothing if the
     /// unlock has no `unlock_id` and the holder has not declared itself at work, because neither would look it up.
-    pub(crate) fn remember_unlock(&mut self, index: TicketIndex, unlock: &WithOptions<Unlock>, step: &mut Step) {
+    pub(crate) fn remember_unlock(&mut self, index: TicketIndex, unlock: &Unlock, released: Released, step: &mut Step) {
         let ticket = &self.tickets[index];
         let claim = &ticket.claims[0];
         let mut kept_for = self.config.request_memory;
@@ -75,7 +73,7 @@ impl Shard {
             // A disconnected holder may rely on its lock for this long.
             let lease = ticket.ttl.max(ticket.hold().longest_lease);
             kept_for = kept_for.saturating_add(lease);
-        } else if unlock.options.unlock_id.is_none() {
+        } else if unlock.unlock_id.is_none() {
             return;
         }
 
@@ -84,9 +82,9 @@ impl Shard {
             owner: Arc::clone(&claim.spec.owner),
             request_id: claim.spec.request_id,
             token: ticket.hold().token,
-            unlock_id: unlock.options.unlock_id,
-            was_at_work: step.unlock.was_at_work,
-            was_outcome_required: step.unlock.was_outcome_required,
+            unlock_id: unlock.unlock_id,
+            was_at_work: released.was_at_work,
+            was_outcome_required: released.was_outcome_required,
             kept_for,
         });
 
@@ -119,24 +117,30 @@ impl Shard {
         }
     }
 
-    /// Returns the reply to an unlock whose claim has already ended. Records in `step.unlock` whether the unlock is a
+    /// Returns the reply to an unlock whose claim has already ended. It says whether the unlock is a
     /// retry, or whether a third party released the lock (C4).
-    pub(crate) fn late_unlock_reply(&self, token: Token, unlock: &WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
-        let unlock_id = unlock.options.unlock_id;
+    pub(crate) fn late_unlock_reply(&self, token: Token, unlock: &Unlock) -> UnlockReply {
+        let unlock_id = unlock.unlock_id;
         let earlier = self.token_unlocks.get(&unlock.key, token);
         if let Some(earlier) = earlier
             && unlock_id.is_some()
             && earlier.unlock_id == unlock_id
         {
-            step.unlock.is_repetition = true;
-            step.unlock.was_at_work = earlier.was_at_work;
-            step.unlock.was_outcome_required = earlier.was_outcome_required;
-            return UnlockReply::Released { claims: 0 };
+            return UnlockReply::Released(Released {
+                claims: 0,
+                was_at_work: earlier.was_at_work,
+                was_outcome_required: earlier.was_outcome_required,
+                is_repetition: true,
+            });
         }
 
-        let reply = self.ended_token_reply(token);
-        if matches!(reply, UnlockReply::AlreadyReleased { ended_by: None }) {
-            step.unlock.is_released_by_other = match (unlock.request_id, unlock_id) {
+        let mut reply = self.ended_token_reply(token);
+        if let UnlockReply::AlreadyReleased {
+            ended_by: None,
+            is_released_by_other,
+        } = &mut reply
+        {
+            *is_released_by_other = match (unlock.request_id, unlock_id) {
                 // The remembered unlock ended the hold's last claim, so any other claim had already ended by then.
                 (Some(id), _) => Some(earlier.is_some_and(|earlier| earlier.request_id == Some(id))),
                 (None, Some(_)) => Some(earlier.is_some()),
@@ -148,7 +152,7 @@ impl Shard {
 
     /// Returns the final event for a client that tries to resume a hold that a third party has released (C4).
     #[inline]
-    pub(crate) fn missed_unlock(&self, request: &WithOptions<LockRequest>, hash: u64) -> Option<Event> {
+    pub(crate) fn missed_unlock(&self, request: &LockRequest, hash: u64) -> Option<Event> {
         let is_asking = request.attach_only && request.options.reports_detach;
         if !is_asking || !self.token_unlocks.has_ended(&request.spec, hash) {
             return None;
@@ -156,11 +160,18 @@ impl Shard {
         Some(match request.stream?.kind {
             StreamKind::Session => Event::Unlocked,
             // A plain stream has no message for an unlock. The stream would just close, and the client would retry.
-            StreamKind::Plain => Event::Refused {
-                reason: RefusedReason::NotHeld,
-                obstacle: None,
-            },
+            StreamKind::Plain => Event::Refused(Refused::new(RefusedReason::NotHeld)),
         })
+    }
+}
+
+/// Replaces an outcome with a failure, unless it already is one.
+fn fail(outcome: &mut Outcome, note: &str) {
+    if outcome.status != OutcomeStatus::Failure {
+        *outcome = Outcome {
+            status: OutcomeStatus::Failure,
+            note: note.into(),
+        };
     }
 }
 
@@ -190,8 +201,8 @@ impl Ticket {
         }
     }
 
-    /// Guesses whether the holder is at work if its client does not report that. Version 0.4 clients depend on this
-    /// heuristic.
+    /// Guesses whether the holder is at work if its client does not report that. Generated stubs need not report it,
+    /// and a stored record may lack the state.
     fn seems_at_work(&self) -> bool {
         // The CLI sets `pid` unless it runs with `--detach`.
         let is_running_cli = self.spec.metadata.iter().any(|(name, _)| name == "pid");

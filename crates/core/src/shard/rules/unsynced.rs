@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::command::LockRequest;
-use crate::options::RequestOptions;
+use crate::options::LockOptions;
 use crate::record::{Change, EndReason, Extra, TicketExtras};
 use crate::shard::state::{Claim, TicketIndex};
 use crate::shard::{Shard, Step};
@@ -46,7 +46,6 @@ impl Shard {
 
     /// Like [`Shard::pause_after_loss`], but for a store rollback, which can lose any kind of step. All lost leases
     /// must have expired by `until`.
-    #[doc(hidden)]
     pub fn pause_after_rollback(&mut self, until: Time) {
         self.is_rolled_back = true;
         self.pause_after_loss(Duration::MAX, until);
@@ -54,14 +53,12 @@ impl Shard {
 
     /// Pauses grants until `until`, after a restore from a backup that may lack later grants. The restored
     /// tickets are not in doubt: the operator chose to return to them.
-    #[doc(hidden)]
     pub fn pause_after_restore(&mut self, until: Time) {
         self.pause_end = Some(until);
     }
 
     /// Ends the grant pause early, once no holder of a lost grant is still at work. Tickets remain in doubt (S3).
-    /// Appends a step like [`Shard::apply_into`].
-    #[doc(hidden)]
+    /// Appends a step like [`Shard::apply`].
     pub fn end_pause(&mut self, now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, _| shard.resume_grants());
     }
@@ -108,7 +105,7 @@ impl Shard {
         };
         let ticket = &self.tickets[index];
         // A manual hold is never in doubt, because it has no client that could resolve the doubt.
-        if ticket.seen_in == self.period || ticket.is_manual {
+        if ticket.seen_in == self.period || ticket.spec.is_manual {
             return false;
         }
         self.is_rolled_back || self.is_safe_to_lose(index, bound)
@@ -172,26 +169,27 @@ impl Shard {
         }
         // A recovery keeps every request for `recovery_grace` anyway.
         let grace_max = bound.max(self.config.recovery_grace);
-        let is_plain = ticket.job.is_none() && !ticket.is_manual;
+        let is_plain = ticket.job.is_none();
         let is_short = ticket.ttl <= bound && is_transient_spec(&ticket.spec, grace_max);
         is_plain && is_short && ticket.claims.iter().all(|claim| is_transient_claim(claim, grace_max))
     }
 }
 
 fn is_transient_claim(claim: &Claim, grace_max: Duration) -> bool {
-    let harmless = RequestOptions {
-        kept_by: claim.options.kept_by,
-        outlives_stream: claim.options.outlives_stream,
-        leaves_queue_at: claim.options.leaves_queue_at,
-        ack_patience: claim.options.ack_patience,
-        queues_again: claim.options.queues_again,
-        session: claim.options.session.clone(),
-        reports_detach: claim.options.reports_detach,
-        enclosing: claim.options.enclosing.clone(),
-        ..RequestOptions::default()
-    };
+    // Destructure exhaustively, so that a new field cannot be overlooked.
+    let LockOptions {
+        job,
+        kept_by: _,
+        outlives_stream: _,
+        leaves_queue_at: _,
+        ack_patience: _,
+        queues_again: _,
+        session: _,
+        enclosing: _,
+        reports_detach: _,
+    } = &claim.options;
     // If the server renews the lease itself, the client has no timer that would expire a lost grant.
-    !claim.is_kept_by_stream() && claim.options == harmless && is_transient_spec(&claim.spec, grace_max)
+    !claim.is_kept_by_stream() && job.is_none() && is_transient_spec(&claim.spec, grace_max)
 }
 
 fn is_transient_spec(spec: &LockSpec, grace_max: Duration) -> bool {
@@ -201,6 +199,7 @@ fn is_transient_spec(spec: &LockSpec, grace_max: Duration) -> bool {
         lock_delay,
         min_hold,
         newest,
+        is_manual,
         key: _,
         owner: _,
         request_id: _,
@@ -213,7 +212,7 @@ fn is_transient_spec(spec: &LockSpec, grace_max: Duration) -> bool {
     } = spec;
 
     let has_long_grace = matches!(on_disconnect, OnDisconnect::Grace(grace) if *grace > grace_max);
-    !has_long_grace && lock_delay.is_zero() && min_hold.is_zero() && !newest
+    !has_long_grace && lock_delay.is_zero() && min_hold.is_zero() && !newest && !is_manual
 }
 
 /// Returns true if a change is safe to lose. Tickets are checked separately by `sync_unless_safe_to_lose`, because

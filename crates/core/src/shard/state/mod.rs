@@ -27,7 +27,7 @@ use smallvec::SmallVec;
 use crate::cause::Cause;
 use crate::control::Promotion;
 use crate::job::Job;
-use crate::options::RequestOptions;
+use crate::options::LockOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, TicketRecord};
 use crate::shard::state::ack::Ack;
 use crate::shard::state::queue::Queue;
@@ -286,8 +286,6 @@ pub(crate) struct Ticket {
     pub hold: Option<Box<Hold>>,
     /// Intrusive list links: one pair for the key's queue or holder list, and one for the shard-wide holder list.
     pub links: [Links; 2],
-    /// True for an operator's manual hold, which has no lease and ends at `wait.timeout_at` (T8).
-    pub is_manual: bool,
     /// Set if the request is a job, whose hold is recorded as a run (R1).
     pub job: Option<Arc<Job>>,
     pub promotion: Option<Arc<Promotion>>,
@@ -333,12 +331,12 @@ impl Ticket {
     /// Returns true if `owner` matches the ticket's owner or is empty, because a call without an owner only needs the
     /// token. Always false for a manual hold.
     pub(crate) fn is_owned_by(&self, owner: &str) -> bool {
-        !self.is_manual && (owner.is_empty() || *owner == *self.spec.owner)
+        !self.spec.is_manual && (owner.is_empty() || *owner == *self.spec.owner)
     }
 
     /// Returns true if at least one claim has an open stream. A manual hold always counts as connected.
     pub(crate) fn is_connected(&self) -> bool {
-        self.claims.iter().any(|claim| claim.stream.is_some()) || self.is_manual
+        self.claims.iter().any(|claim| claim.stream.is_some()) || self.spec.is_manual
     }
 
     /// Returns true if the client is disconnected and the queue has stopped waiting for it to reconnect (Q2).
@@ -400,7 +398,7 @@ pub(crate) struct Claim {
     /// When a disconnected claim expires. `NEVER` for a claim with a stream, and for a hold with the `LEASE` policy.
     pub kept_until: Time,
     /// The options of the most recently attached request.
-    pub options: RequestOptions,
+    pub options: LockOptions,
     /// Whether the client is at work (G7). Persisted only for holders: a recovered waiter's client reports it again
     /// when it attaches, and cannot be granted the lock before then.
     pub holder_state: HolderState,
@@ -434,7 +432,7 @@ impl Claim {
 pub(crate) struct Wait {
     /// The time at which the ticket joined the queue.
     pub since: Time,
-    /// The end of the wait timeout, or `NEVER`.
+    /// The end of the wait timeout, or `NEVER`. A manual hold has no lease, and ends at this time (T8).
     pub timeout_at: Time,
     /// When the queue starts to skip this ticket because its client is disconnected (Q2). Set when a disconnected
     /// ticket reaches the head, and by a recovery.

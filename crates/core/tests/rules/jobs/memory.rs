@@ -51,9 +51,8 @@ fn has_gap(harness: &ShardHarness, key: &str) -> bool {
 
 fn forgotten_ids(harness: &ShardHarness) -> usize {
     harness
-        .published
-        .iter()
-        .map(|details| details.forgotten_ids.len())
+        .finished_runs()
+        .map(|finished| finished.forgotten_ids.len())
         .sum()
 }
 
@@ -135,7 +134,7 @@ fn the_identity_with_the_most_keys_makes_room() {
             run_for(&mut harness, "bob", &format!("bob-{id}"), id);
         }
         assert_eq!(keys_of(&harness), expected);
-        let forgotten = harness.published.iter().flat_map(|details| &details.forgotten_keys);
+        let forgotten = harness.finished_runs().flat_map(|finished| &finished.forgotten_keys);
         assert_eq!(forgotten.count(), 7);
     }
 }
@@ -150,7 +149,7 @@ fn only_a_forgotten_run_leaves_a_gap() {
     run(&mut harness, "k", Job::default());
     harness.restart();
     assert!(has_gap(&harness, "k"));
-    let published = harness.published.last().unwrap().run.as_ref();
+    let published = harness.finished_runs().last().map(|finished| &finished.run);
     assert_eq!(published, harness.shard.runs_of("k").last());
 }
 

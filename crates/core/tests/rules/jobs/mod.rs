@@ -14,7 +14,6 @@ use std::time::Duration;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Unlock};
 use ticketlock_core::job::{Job, Run};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, StreamKind};
 
 use crate::harness::{ShardHarness, request};
@@ -35,9 +34,8 @@ pub fn sequence(number: u64) -> Job {
 pub fn lock(harness: &mut ShardHarness, spec: LockSpec, job: Option<Job>) {
     let mut request = request(spec);
     request.stream = Some(harness.new_stream(StreamKind::Plain));
-    let mut command = WithOptions::from(Command::Lock(Box::new(request)));
-    command.options.job = job.map(Arc::new);
-    harness.apply(command);
+    request.options.job = job.map(Arc::new);
+    harness.apply(Command::Lock(request));
 }
 
 fn lock_once(harness: &mut ShardHarness, key: &str, id: &str) {
@@ -45,23 +43,22 @@ fn lock_once(harness: &mut ShardHarness, key: &str, id: &str) {
 }
 
 /// Returns the unlock of the latest grant.
-fn unlock_of_latest(harness: &ShardHarness, status: OutcomeStatus) -> WithOptions<Command> {
+fn unlock_of_latest(harness: &ShardHarness, status: OutcomeStatus) -> Unlock {
     let grant = harness.grants.last().unwrap();
-    let unlock = Unlock {
+    Unlock {
         key: grant.key.clone(),
         owner: grant.owner.clone(),
         token: Some(grant.token),
-        request_id: None,
         outcome: Outcome {
             status,
             note: String::new(),
         },
-    };
-    Command::Unlock(unlock).into()
+        ..Unlock::default()
+    }
 }
 
 pub fn succeed(harness: &mut ShardHarness) {
-    harness.apply(unlock_of_latest(harness, OutcomeStatus::Success));
+    harness.apply(Command::Unlock(unlock_of_latest(harness, OutcomeStatus::Success)));
 }
 
 /// Requests a job for a free key, and ends it with `status` a second later. Returns false if it was skipped.
@@ -72,7 +69,7 @@ fn run_as(harness: &mut ShardHarness, spec: LockSpec, job: Job, status: OutcomeS
         return false;
     }
     harness.advance(Duration::from_secs(1), |_, _, _| {});
-    harness.apply(unlock_of_latest(harness, status));
+    harness.apply(Command::Unlock(unlock_of_latest(harness, status)));
     true
 }
 
@@ -109,8 +106,8 @@ fn a_stopped_run_is_neither_a_success_nor_a_failure() {
         let mut harness = ShardHarness::new(Config::default());
         lock(&mut harness, LockSpec::exclusive("k", "o"), Some(Job::default()));
         let mut unlock = unlock_of_latest(&harness, status);
-        unlock.options.is_stopped = true;
-        harness.apply(unlock);
+        unlock.is_stopped = true;
+        harness.apply(Command::Unlock(unlock));
         let run = &harness.runs()[0];
         assert!(!run.has_finished_its_work() && !run.is_failure());
         assert_eq!(run.end.outcome.status, status);

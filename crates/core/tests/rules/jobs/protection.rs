@@ -7,7 +7,6 @@ use std::time::Duration;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Refusal, Reply, TryReply};
 use ticketlock_core::job::{DaysOfUse, Forget, RunLimits};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::record::Extra;
 use ticketlock_core::types::{LockSpec, OutcomeStatus};
 
@@ -32,9 +31,9 @@ pub fn harness_with(change: impl FnOnce(&mut RunLimits)) -> ShardHarness {
 
 /// Requests a job and lets it succeed. Returns false if it was skipped. The key's first segment is the identity.
 pub fn try_job(harness: &mut ShardHarness, key: &str, id: usize) -> Result<bool, Refusal> {
-    let mut command = WithOptions::from(Command::TryLock(Box::new(request(LockSpec::exclusive(key, key)))));
-    command.options.job = Some(Arc::new(once(&id.to_string())));
-    let (Reply::TryLock(reply), _) = harness.apply(command) else {
+    let mut lock = request(LockSpec::exclusive(key, key));
+    lock.options.job = Some(Arc::new(once(&id.to_string())));
+    let (Reply::TryLock(reply), _) = harness.apply(Command::TryLock(lock)) else {
         unreachable!("the reply matches the command");
     };
     let is_granted = matches!(reply?, TryReply::Granted(_));

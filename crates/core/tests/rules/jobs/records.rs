@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::cause::Cause;
+use ticketlock_core::command::Command;
 use ticketlock_core::job::Job;
 use ticketlock_core::record::EndReason;
 use ticketlock_core::types::{LockSpec, OutcomeStatus, RefusedReason};
@@ -94,8 +95,8 @@ fn a_run_names_the_revoke_that_has_stopped_it() {
         lock(&mut harness, LockSpec::exclusive("k", "o"), Some(job));
         harness.request_revoke("k", harness.grants[0].token, SECOND);
         let mut unlock = unlock_of_latest(&harness, status);
-        unlock.options.is_stopped_by_revoke = stated;
-        harness.apply(unlock);
+        unlock.is_stopped_by_revoke = stated;
+        harness.apply(Command::Unlock(unlock));
 
         let run = &harness.runs()[0];
         assert_eq!(run.revoked.is_some(), is_revoked, "{status:?} {stated:?}");

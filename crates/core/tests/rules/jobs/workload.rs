@@ -16,7 +16,6 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use ticketlock_core::command::{Command, Reply, TryReply, Unlock};
 use ticketlock_core::job::RunLimits;
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::record::{Extra, Records, ShardExtras};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, Time};
@@ -77,11 +76,11 @@ impl StoredShard {
             .restore_extras(extras, Duration::from_secs(self.unix_seconds));
     }
 
-    fn apply(&mut self, command: WithOptions<Command>) -> Reply {
+    fn apply(&mut self, command: Command) -> Reply {
         let mut step = Step::default();
         let now = self.now();
         self.shard.set_unix_seconds(self.unix_seconds);
-        let reply = self.shard.apply_with_options(command, now, &mut step);
+        let reply = self.shard.apply(command, now, &mut step);
 
         let (changes, extras) = step.take_changes(step.changes.len());
         for change in changes {
@@ -94,15 +93,15 @@ impl StoredShard {
                 self.rewrites += usize::from(self.extras.insert(number, extra).is_some());
             }
         }
-        self.shard.release_with_details(&mut step, || now, |_, _| {});
+        self.shard.release(&mut step, || now, drop);
         reply
     }
 
     /// Requests a job and lets it succeed. Returns false if it was skipped, and panics if it is rejected.
     fn run(&mut self, key: &str, id: &str) -> bool {
-        let mut lock = WithOptions::from(Command::TryLock(Box::new(request(LockSpec::exclusive(key, "o")))));
+        let mut lock = request(LockSpec::exclusive(key, "o"));
         lock.options.job = Some(Arc::new(once(id)));
-        let granted = match self.apply(lock) {
+        let granted = match self.apply(Command::TryLock(lock)) {
             Reply::TryLock(Ok(TryReply::Granted(granted))) => granted,
             Reply::TryLock(Ok(_)) => return false,
             other => panic!("job {id} of {key} was rejected: {other:?}"),
@@ -111,11 +110,11 @@ impl StoredShard {
             key: key.into(),
             owner: "o".into(),
             token: Some(granted.token),
-            request_id: None,
             outcome: Outcome {
                 status: OutcomeStatus::Success,
                 note: String::new(),
             },
+            ..Unlock::default()
         };
         self.apply(Command::Unlock(unlock).into());
         true

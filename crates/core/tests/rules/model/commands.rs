@@ -4,17 +4,14 @@ use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Renew, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{
     DetachCause, LostReason, Mode, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamId, StreamKind,
 };
 
 use super::{ACK_TIMEOUT, Model, ModelClaim, ModelEvent, ModelReply, ModelTicket};
 
-type Request = WithOptions<LockRequest>;
-
 impl Model {
-    pub fn lock(&mut self, request: &Request) -> ModelReply {
+    pub fn lock(&mut self, request: &LockRequest) -> ModelReply {
         if let Some(answer) = self.answer_retry(request) {
             return answer;
         }
@@ -63,7 +60,7 @@ impl Model {
         ModelReply::Attached(true)
     }
 
-    pub fn try_lock(&mut self, request: &Request) -> ModelReply {
+    pub fn try_lock(&mut self, request: &LockRequest) -> ModelReply {
         if let Some(index) = self.find_ticket(&request.spec.key, &request.spec.owner, request.spec.request_id) {
             self.end_if_due(index);
         }
@@ -136,13 +133,13 @@ impl Model {
         !self.would_wait(key, mode)
     }
 
-    fn refuse_stream(&mut self, request: &Request, reason: RefusedReason) -> ModelReply {
+    fn refuse_stream(&mut self, request: &LockRequest, reason: RefusedReason) -> ModelReply {
         self.push_event(request.stream, ModelEvent::Refused(reason));
         ModelReply::Attached(false)
     }
 
     /// Answers the request if it has a ticket, or if its end is remembered (C1).
-    fn answer_retry(&mut self, request: &Request) -> Option<ModelReply> {
+    fn answer_retry(&mut self, request: &LockRequest) -> Option<ModelReply> {
         if let Some(index) = self.find_ticket(&request.spec.key, &request.spec.owner, request.spec.request_id) {
             self.end_if_due(index);
         }
@@ -161,7 +158,7 @@ impl Model {
         Some(ModelReply::Attached(false))
     }
 
-    fn is_same_request(&self, index: usize, request: &Request) -> bool {
+    fn is_same_request(&self, index: usize, request: &LockRequest) -> bool {
         let ticket = &self.tickets[index];
         let claim = ticket
             .claims
@@ -171,7 +168,7 @@ impl Model {
         ticket.mode == request.spec.mode && claim.same_owner == request.spec.same_owner
     }
 
-    fn attach(&mut self, index: usize, request: &Request) -> ModelReply {
+    fn attach(&mut self, index: usize, request: &LockRequest) -> ModelReply {
         if !self.is_same_request(index, request) {
             return ModelReply::Denied("reused");
         }
@@ -238,7 +235,7 @@ impl Model {
     }
 
     /// Applies the `same_owner` policy (C2). Returns the ticket if the request has joined the hold.
-    fn reenter(&mut self, request: &Request) -> Result<Option<usize>, &'static str> {
+    fn reenter(&mut self, request: &LockRequest) -> Result<Option<usize>, &'static str> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
         }
@@ -272,7 +269,7 @@ impl Model {
         Ok(Some(index))
     }
 
-    fn enqueue(&mut self, request: &Request) -> usize {
+    fn enqueue(&mut self, request: &LockRequest) -> usize {
         let number = self.next_number;
         self.next_number += 1;
         self.tickets.push(ModelTicket {
@@ -495,7 +492,7 @@ impl Model {
     }
 }
 
-fn new_claim(request: &Request) -> ModelClaim {
+fn new_claim(request: &LockRequest) -> ModelClaim {
     ModelClaim {
         id: request.spec.request_id,
         attach_number: request.attach_number,

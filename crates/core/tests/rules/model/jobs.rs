@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::job::{Forget, Job};
-use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::RefusedReason;
 
 use super::{Model, ModelEvent, ModelTicket};
@@ -70,7 +69,7 @@ impl Model {
     }
 
     /// Records the skip of a new request that must not run, and returns its last event.
-    pub(super) fn skip_new_job(&mut self, request: &WithOptions<LockRequest>) -> Option<ModelEvent> {
+    pub(super) fn skip_new_job(&mut self, request: &LockRequest) -> Option<ModelEvent> {
         let key = &request.spec.key;
         let job = request.options.job.as_deref()?;
         let done_by = self.done_by(key, job);
@@ -143,7 +142,6 @@ impl Model {
             Forget::Above(number) => self.highest_success(key).is_some_and(|highest| {
                 highest.job.sequence == Some(*number) && highest.requested.sequence != Some(*number)
             }),
-            _ => unreachable!("the random operations do not contain this correction"),
         }
     }
 }

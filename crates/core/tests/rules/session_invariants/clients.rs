@@ -10,7 +10,7 @@ use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Renew, Reply, Unlock};
 use ticketlock_core::control::Scope;
 use ticketlock_core::session::ClientSession;
-use ticketlock_core::types::{DetachCause, Outcome, RequestId, StreamId, StreamKind, TicketId};
+use ticketlock_core::types::{DetachCause, RequestId, StreamId, StreamKind, TicketId};
 
 use super::judge::{Judge, Request, Situation};
 use super::requests::{Terms, any_terms};
@@ -226,9 +226,7 @@ impl Clients {
         request.stream = Some(stream);
         request.attach_number = index as u64;
 
-        let (reply, _) = self
-            .harness
-            .apply(request.map(|request| Command::Lock(Box::new(request))));
+        let (reply, _) = self.harness.apply(Command::Lock(request));
         if let Reply::Lock(Ok(Some(ticket))) = reply {
             let request = Request {
                 client,
@@ -250,7 +248,7 @@ impl Clients {
             key: terms.key().into(),
             owner: OWNERS[client].into(),
             token: self.judge.token_of(ticket),
-            ttl: None,
+            ..Renew::default()
         };
         self.send_call(client, Command::Renew(renew));
     }
@@ -263,7 +261,7 @@ impl Clients {
             owner: OWNERS[client].into(),
             token: None,
             request_id: Some(id),
-            outcome: Outcome::default(),
+            ..Unlock::default()
         };
         self.send_call(client, Command::Unlock(unlock));
     }

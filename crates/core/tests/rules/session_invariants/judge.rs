@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::output::{KeyDetails, KeyEvent, KeyEventKind, KeyView};
+use ticketlock_core::output::{KeyEvent, KeyEventKind, KeyView, Refused};
 use ticketlock_core::types::{LostReason, OnDisconnect, RefusedReason, RequestId, StreamId, TicketId, Time, Token};
 
 use super::clients::Hello;
@@ -206,13 +206,13 @@ impl Judge {
         for &stream in &step.turn_notices {
             self.check_turn_notice(stream, &step);
         }
-        for (view, details) in &step.keys {
-            self.check_next_waiter(view, details, &step);
+        for view in &step.keys {
+            self.check_next_waiter(view, &step);
         }
 
         self.requests.retain(|ticket, _| step.records.contains_key(ticket));
         self.longest_holds
-            .retain(|key, _| step.keys.iter().any(|(view, _)| view.key == *key));
+            .retain(|key, _| step.keys.iter().any(|view| view.key == *key));
         self.previous = step;
     }
 
@@ -243,7 +243,11 @@ impl Judge {
             KeyEventKind::Lost { reason, .. } => self.check_loss(ticket, reason, step.now),
             KeyEventKind::Withdrawn => self.check_loss(ticket, &LostReason::NotAcked, step.now),
             KeyEventKind::Left {
-                reason: RefusedReason::Disconnected,
+                refused:
+                    Refused {
+                        reason: RefusedReason::Disconnected,
+                        ..
+                    },
                 ..
             } if self.is_connected(ticket) => {
                 let has_missed_grant = self.session_of(ticket).has_missed_grant;
@@ -346,22 +350,22 @@ impl Judge {
 
         // A later timer of the same step may have granted or removed the waiter.
         let is_waiting = |view: &KeyView| view.waiters.iter().any(|waiter| waiter.ticket == ticket);
-        let Some((view, details)) = step.keys.iter().find(|(view, _)| is_waiting(view)) else {
+        let Some(view) = step.keys.iter().find(|view| is_waiting(view)) else {
             return;
         };
         let first = view.waiters.iter().find(|waiter| waiter.connected);
         assert_eq!(first.map(|waiter| waiter.ticket), Some(ticket), "7: the next waiter");
-        assert!(details.freeze.is_none() || request.is_promoted, "7: a freeze");
+        assert!(view.freeze.is_none() || request.is_promoted, "7: a freeze");
         assert!(self.latest_hold_of_session(ticket).is_none(), "7: a holder");
         let order = step.records[&ticket].order;
         assert_ne!(self.notified.insert(ticket, order), Some(order), "7: a second notice");
     }
 
-    fn check_next_waiter(&mut self, view: &KeyView, details: &KeyDetails, step: &StepReport) {
+    fn check_next_waiter(&mut self, view: &KeyView, step: &StepReport) {
         if let Some(first) = view.waiters.first()
             && !self.were_next.contains(&first.ticket)
             && !view.holders.is_empty()
-            && details.freeze.is_none()
+            && view.freeze.is_none()
             && self.needs_turn_notice(first.ticket, step.now)
         {
             let stream = self.requests[&first.ticket].stream;
@@ -387,8 +391,8 @@ impl Judge {
         let is_turn_near = self.longest_hold(terms.key()) <= terms.idle_time_max() * 5;
 
         // The waiter may have become next before its session's hold ended in the same step.
-        let earlier_views = self.previous.keys.iter().filter(|(view, _)| &*view.key == terms.key());
-        let mut earlier_holders = earlier_views.flat_map(|(view, _)| &view.holders);
+        let earlier_views = self.previous.keys.iter().filter(|view| &*view.key == terms.key());
+        let mut earlier_holders = earlier_views.flat_map(|view| &view.holders);
         let held_key = earlier_holders.any(|holder| self.is_same_session(holder.ticket, ticket));
         is_idle && is_turn_near && !held_key && self.latest_hold_of_session(ticket).is_none()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::sample::select;
 use ticketlock_core::command::LockRequest;
-use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::options::LockOptions;
 use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, RequestId};
 
 /// The default of `ack_timeout`.
@@ -91,7 +91,7 @@ impl Terms {
         if self.is_for_permits() { "a" } else { "b" }
     }
 
-    pub fn to_request(&self, owner: &str, request_id: RequestId) -> WithOptions<LockRequest> {
+    pub fn to_request(&self, owner: &str, request_id: RequestId) -> LockRequest {
         let mut spec = LockSpec {
             request_id: Some(request_id),
             mode: self.mode,
@@ -99,7 +99,7 @@ impl Terms {
             max_hold: self.max_hold,
             ..LockSpec::exclusive(self.key(), owner)
         };
-        let mut options = RequestOptions::default();
+        let mut options = LockOptions::default();
         options.ack_patience = self.ack_patience;
         options.queues_again = self.queues_again;
         match self.extra {
@@ -109,7 +109,10 @@ impl Terms {
             Some(ExtraOption::LockDelay(delay)) => spec.lock_delay = delay,
             None => {}
         }
-        LockRequest::new(spec, self.ttl).with(options)
+        LockRequest {
+            options,
+            ..LockRequest::new(spec, self.ttl)
+        }
     }
 
     pub fn is_short(&self) -> bool {
