@@ -142,7 +142,10 @@ pub fn event_text(event: Event) -> String {
         Event::Expiring { left } => format!("expiring left={left:?}"),
         Event::RevokeRequested { left, by, message } => format!("revoke-requested left={left:?} by {by}: {message}"),
         Event::Lost { token, reason } => format!("lost token={token} {reason:?}"),
-        Event::Refused(refused) => refusal_text(refused),
+        Event::Refused(refused) => match refused.cause.clone().as_deref() {
+            Some(Cause::Frozen(freeze)) => format!("{} frozen={:?}", refusal_text(refused), freeze.scope.prefix),
+            _ => refusal_text(refused),
+        },
         Event::Unlocked => "unlocked".to_owned(),
         Event::Superseded => "superseded".to_owned(),
     }
