@@ -20,7 +20,7 @@ const (
 
 var (
 	localServer        = regexp.MustCompile(`^(http://)?(127\.0\.0\.1|localhost):8476/?$`)
-	endpointAssignment = regexp.MustCompile(`(?m)^[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)`)
+	endpointAssignment = regexp.MustCompile(`(?m)(?:^|\r)[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)`)
 	warnedOfFallback   atomic.Bool
 )
 

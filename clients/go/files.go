@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strings"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -19,8 +20,8 @@ const notUTF8 = "not UTF-8; save the file as UTF-8"
 
 var (
 	// Matches the lines with PEM markers, except for comments, in which other text comes first.
-	markerLine       = regexp.MustCompile(`(?m)(^|\r)[\s\p{Zs}"']*-----(BEGIN|END) [^\r\n]*`)
-	certificateStart = regexp.MustCompile(`-BEGIN [A-Z0-9 ]*CERTIFICATE-`)
+	markerLine = regexp.MustCompile(`(?m)(^|\r)[\s\p{Zs}"']*-----(BEGIN|END) [^\r\n]*`)
+	blockStart = regexp.MustCompile(`-BEGIN [A-Z0-9 ]*(CERTIFICATE|PRIVATE KEY)-`)
 )
 
 // readText returns a file as UTF-8, with U+FFFD for invalid bytes. The error omits the path, because users sometimes put the secret itself
@@ -36,8 +37,8 @@ func readText(file, setting string) ([]byte, error) {
 	return bytes.ReplaceAll(text, []byte("\ufeff"), nil), nil
 }
 
-// readPEM fails unless every certificate that is not commented out is intact. The standard library skips malformed ones without an error,
-// which would silently drop a CA from a bundle. Comments may be in another encoding, such as Latin-1.
+// readPEM fails unless every certificate and key that is not commented out is intact. The standard library skips malformed ones without an
+// error, which would silently drop a CA from a bundle. Comments may be in another encoding, such as Latin-1.
 func readPEM(file, setting string) ([]byte, error) {
 	text, err := readText(file, setting)
 	if err != nil {
@@ -49,20 +50,22 @@ func readPEM(file, setting string) ([]byte, error) {
 	}
 
 	markers := bytes.Join(markerLine.FindAll(text, -1), nil)
-	if countCertificates(text) < len(certificateStart.FindAll(markers, -1)) {
-		const problem = "a certificate is truncated or malformed; each BEGIN CERTIFICATE and END CERTIFICATE marker needs a line of its own, " +
-			"without indentation and ending in LF or CRLF, with only Base64 in between"
+	if countBlocks(text) < len(blockStart.FindAll(markers, -1)) {
+		const problem = "a certificate or key is truncated or malformed; each BEGIN and END marker needs a line of its own, without " +
+			"indentation and ending in LF or CRLF, and certificates must start with BEGIN CERTIFICATE"
 		return nil, fmt.Errorf("%s: %s: %s", setting, file, problem)
 	}
 	return text, nil
 }
 
-// countCertificates counts the blocks with complete DER. It does not parse them as X.509, because system bundles contain certificates that
-// Go rejects, such as those with a negative serial number.
-func countCertificates(text []byte) int {
+// countBlocks counts the private keys, and the certificates with complete DER. It does not parse them as X.509, because system bundles
+// contain certificates that Go rejects, such as those with a negative serial number.
+func countBlocks(text []byte) int {
 	count := 0
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if _, err := asn1.Unmarshal(block.Bytes, &asn1.RawValue{}); err == nil && block.Type == "CERTIFICATE" && len(block.Headers) == 0 {
+		_, err := asn1.Unmarshal(block.Bytes, &asn1.RawValue{})
+		isCertificate := block.Type == "CERTIFICATE" && len(block.Headers) == 0 && err == nil
+		if isCertificate || strings.HasSuffix(block.Type, "PRIVATE KEY") {
 			count++
 		}
 	}

@@ -56,6 +56,7 @@ func TestBundleIsTrustedCompletelyOrRejected(t *testing.T) {
 	for content, cause := range map[string]string{
 		first + strings.TrimSpace(first) + second:          "a line of its own",
 		first + lineStart.ReplaceAllString(second, "  $1"): "without indentation",
+		first + strings.ReplaceAll(second, "\n", "\r"):     "LF or CRLF",
 		first + second[:200]:                               "truncated",
 		first + strings.Replace(second, lines[3], "", 1):   "truncated",
 		first + asUTF16(second, unicode.UseBOM):            notUTF8,
@@ -64,6 +65,13 @@ func TestBundleIsTrustedCompletelyOrRejected(t *testing.T) {
 		file := saveFile(t, content)
 		checkCause(t, errorOf(loadTLS(file, "", "")), file, cause)
 	}
+}
+
+func TestMalformedKeyIsExplained(t *testing.T) {
+	t.Parallel()
+	cert, key, _ := newCertificate(t.TempDir())
+	file := saveFile(t, strings.ReplaceAll(string(must(os.ReadFile(key))), "\n", "\r"))
+	checkCause(t, errorOf(loadTLS("", cert, file)), file, "LF or CRLF")
 }
 
 func TestTokenFileNeedsAKnownEncoding(t *testing.T) {

@@ -165,7 +165,7 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 		}
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(content) {
-			return nil, errors.New("CA (TICKETLOCK_CA): invalid content; expected a PEM file with certificates")
+			return nil, errors.New("CA (TICKETLOCK_CA): empty or invalid content; expected a PEM file with certificates")
 		}
 	}
 	if certFile == "" && keyFile == "" {
@@ -182,7 +182,7 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return nil, errors.New(setting + ": invalid content; expected a PEM certificate and its unencrypted private key")
+		return nil, errors.New(setting + ": empty or invalid content; expected a PEM certificate and its matching, unencrypted private key")
 	}
 	config.Certificates = []tls.Certificate{pair}
 	return config, nil

@@ -35,7 +35,8 @@ final class CredentialFiles {
       throw new IllegalArgumentException(
           setting + ": " + file + ": " + NOT_UTF8 + ", in PEM format");
     }
-    return COMMENTED_MARKER.matcher(text).replaceAll("");
+    // gRPC's parser rejects spaces around the lines of a block.
+    return COMMENTED_MARKER.matcher(text).replaceAll("").replaceAll("(?m)^\\h+|\\h+$", "");
   }
 
   /** The error omits the path, because users sometimes pass the secret itself instead. */

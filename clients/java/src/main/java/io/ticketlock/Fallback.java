@@ -18,7 +18,7 @@ final class Fallback {
   private static final Endpoint ENDPOINT = Endpoint.parse("http://127.0.0.1:8476");
   private static final String SAME_SERVER = "(http://)?(127\\.0\\.0\\.1|localhost):8476/?";
   private static final Pattern ASSIGNMENT =
-      Pattern.compile("(?md)^[^#\\w\\n]*(?:export +)?TICKETLOCK_ENDPOINT=[\"']?([^\\s\"']+)");
+      Pattern.compile("(?m)^[^#\\w\\n]*(?:export +)?TICKETLOCK_ENDPOINT=[\"']?([^\\s\"']+)");
   private static final int FILE_BYTES_MAX = 64 << 10;
   private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 

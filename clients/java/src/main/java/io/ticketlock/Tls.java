@@ -156,8 +156,8 @@ final class Tls {
     }
     throw new IllegalArgumentException(
         CERT_SETTING
-            + ": invalid content; expected a PEM certificate and its matching, unencrypted private"
-            + " key in PKCS #8 format");
+            + ": empty or invalid content; expected a PEM certificate and its matching, unencrypted"
+            + " private key in PKCS #8 format");
   }
 
   private static InputStream stream(String text) {
@@ -209,7 +209,7 @@ final class Tls {
       // Fall through to the same error as for a file without certificates.
     }
     throw new IllegalArgumentException(
-        caSetting + ": invalid content; expected a PEM file with certificates");
+        caSetting + ": empty or invalid content; expected a PEM file with certificates");
   }
 
   private void warn(Consumer<String> log, String text) {

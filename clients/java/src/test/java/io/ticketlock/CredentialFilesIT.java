@@ -50,6 +50,12 @@ class CredentialFilesIT extends WithServers {
   }
 
   @Test
+  void spacesAtTheEndsOfLinesAreIgnored() throws Exception {
+    Files.writeString(file, (cert + Files.readString(folder.resolve("key"))).replace("\n", " \n"));
+    assertLocks(options().ca(file).certificate(file, file));
+  }
+
+  @Test
   void aKeyMustMatchItsCertificate() throws Exception {
     Files.writeString(file, other);
     assertRejected(options().certificate(file, folder.resolve("key")), "its matching");
