@@ -12,12 +12,13 @@ from pathlib import Path
 from agents.clients import Agent
 from processes import Server
 from support.dns import NameServer, enter_network_with_own_names
-from support.pauses import pause
+from support.pauses import pause, wait_for
 from support.postgres import empty_postgres
 
 from chart.rendering import IMAGE, Release
 
 LEASE_SECONDS = 30
+JVM_CACHE_SECONDS = 30
 
 
 class JavaHolderTest(unittest.TestCase):
@@ -55,8 +56,16 @@ class JavaHolderTest(unittest.TestCase):
         holder.lock("held", "held", LEASE_SECONDS)
         holder.expect("held", "granted")
 
+        # The worst case: the JVM's entries have expired, and it caches the old addresses anew during the outage.
+        pause(JVM_CACHE_SECONDS + 1)
+        earlier = self.dns.lookups.copy()
         for server in reversed(servers):
             server.stop()
+        hosts = re.findall(r"//(.*?):", endpoints)
+        wait_for(
+            "new lookups",
+            lambda: all(self.dns.lookups[host] > earlier[host] for host in hosts),
+        )
         self.start_pods(release, generation=2)
         # Only a renewal by the new servers keeps the lock this long.
         pause(LEASE_SECONDS)
