@@ -95,7 +95,7 @@ impl Embedded {
         let ids = IdSource::system();
         let dir = dir.to_owned();
         let starting = async move {
-            let store = file::open(&dir, config.shards, Clock::new(), &ids).await?;
+            let store = file::open(&dir, config.shards, None, Clock::new(), &ids).await?;
             let failed = store.failed();
             Self::start(Arc::new(store), config, ids, failed).await
         };

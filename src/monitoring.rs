@@ -185,10 +185,15 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
 async fn readiness(State(state): State<HttpState>) -> impl IntoResponse {
     let store = state.service.store();
     let partition = store
+        .info()
         .partition()
         .map(|partition| format!("partition {}\n", partition.name()));
     let partition = partition.unwrap_or_default();
-    let mut details = format!("{partition}store {}: {}\n", store.name(), store.durability());
+    let mut details = format!(
+        "{partition}store {}: {}\n",
+        store.info().name,
+        store.status().durability
+    );
     let mut warnings = state.service.maintenance_warnings();
     warnings.extend(state.service.pooler_warning());
     for warning in warnings {

@@ -37,11 +37,9 @@ impl Reloader {
         Ok(())
     }
 
-    /// Reloads the database's password and certificates, and tests any change at once. The error says why they
-    /// cannot be used.
-    pub async fn reload_credentials(&self) -> Result<(), String> {
-        self.service.store().reset_login_backoff();
-        self.service.reload_credentials().await
+    /// Lets the server warn that the database's password or certificates cannot be used. `None` ends the warning.
+    pub fn set_credential_problem(&self, problem: Option<String>) {
+        self.service.set_credential_problem(problem);
     }
 
     /// Lets the server warn that its settings could not be read again. `None` ends the warning.

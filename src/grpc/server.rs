@@ -37,7 +37,6 @@ use crate::status::ApiError;
 use crate::store::maintenance::MaintenanceTask;
 use crate::store::{BoxFuture, Store};
 use crate::sync::watch;
-use crate::system::watched_files::CHECK_INTERVAL;
 use crate::telemetry::Telemetry;
 use crate::telemetry::warning_log::WarningLog;
 
@@ -310,8 +309,8 @@ impl Server {
         let Ok(address) = listener.local_addr() else { return };
         let store = self.service.store();
         let tls = &self.service.config().tls;
-        let partition = store.partition().map(|partition| partition.name());
-        tracing::info!(%address, store = store.name(), partition, durability = store.durability(), "serving");
+        let partition = store.info().partition().map(|partition| partition.name());
+        tracing::info!(%address, store = store.info().name, partition, durability = store.status().durability, "serving");
         let has_client_certificates = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         if !address.ip().is_loopback() && !has_client_certificates && self.access.is_none() {
             tracing::warn!(
@@ -446,11 +445,11 @@ impl Server {
         let report_access = async {
             let store = self.service.store();
             let Some(access) = &self.access else {
-                return store.set_access_digest(digest::UNRESTRICTED);
+                return store.info().settings.set_access_digest(digest::UNRESTRICTED);
             };
             // Poll the digest, because either a file change or a reload signal can replace the rules.
             loop {
-                store.set_access_digest(access.digest());
+                store.info().settings.set_access_digest(access.digest());
                 clock.sleep(HEALTH_INTERVAL).await;
             }
         };
@@ -461,23 +460,11 @@ impl Server {
             }
         };
 
-        let reload_credentials = async {
-            loop {
-                clock.sleep(CHECK_INTERVAL).await;
-                // The service reports an error as a warning.
-                let _ = self.service.reload_credentials().await;
-                // Order: probe after the reload, because the probe is skipped while the file has a new password that the
-                // database has not accepted yet.
-                self.service.store().probe_login().await;
-            }
-        };
-
         tokio::join!(
             health_checks,
             connections.close_silent(),
             reload_certificate,
             reload_access,
-            reload_credentials,
             report_access,
             self.check_audit_log(audit_log),
             self.follow_warnings(),

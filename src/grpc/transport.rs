@@ -163,7 +163,7 @@ impl Transport {
 
     /// Waits until this server steps down from active to standby.
     async fn until_replaced(&self) {
-        if let Some(mut role) = self.service.store().role() {
+        if let Some(mut role) = self.service.store().info().role() {
             let was_active = role.wait_for(|role| *role == Role::Active).await.is_ok();
             if was_active && role.wait_for(|role| *role != Role::Active).await.is_ok() {
                 return;

@@ -106,7 +106,7 @@ impl Service {
         self.require_active()?;
         let query = self.history_query(key, prefix, limit);
         let found = self.store().history(query).await;
-        let found = found.map_err(|error| ApiError::from(&error))?;
+        let found = found.map_err(|error| ApiError::from(&error))?.tickets;
         self.pace_reads(found.len()).await;
         Ok(found)
     }
@@ -244,8 +244,8 @@ impl Service {
         let mut gaps = HistoryGaps::default();
         if !filter.only_runs {
             let query = self.history_query(filter.key.clone(), Arc::clone(&filter.prefix), 0);
-            let until = self.store().history_gap(query).await;
-            let until = until.map_err(|error| ApiError::from(&error))?;
+            let history = self.store().history(query).await;
+            let until = history.map_err(|error| ApiError::from(&error))?.gap;
             gaps.others = until.map(|until| until.min(unix_seconds()));
         }
         Ok(gaps)
@@ -274,13 +274,13 @@ impl Service {
 
     /// Returns false if the key belongs to another partition.
     pub(super) fn owns_key(&self, key: &str) -> bool {
-        let partition = self.store().partition();
+        let partition = self.store().info().partition();
         partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), key))
     }
 
     /// Returns true if the key has moved to this partition but its runs have not been copied yet.
     pub(super) fn lacks_runs(&self, key: &str) -> bool {
-        let partition = self.store().partition();
+        let partition = self.store().info().partition();
         partition.is_some_and(|partition| partition.known().assignment.lacks_runs(partition.name(), key))
     }
 

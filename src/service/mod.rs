@@ -126,10 +126,10 @@ impl Service {
             context.spawn(Arc::clone(shard).run_timer());
         }
         let sessions = Arc::new(Sessions::new(Arc::clone(&shards)));
-        if let Some(role) = context.store.role() {
+        if let Some(role) = context.store.info().role() {
             context.spawn(standby::follow_role(Arc::clone(&shards), Arc::clone(&sessions), role));
         }
-        if context.store.is_persistent() {
+        if context.store.info().is_persistent {
             context.spawn(standby::send_heartbeats(Arc::clone(&shards)));
         }
 
@@ -141,10 +141,10 @@ impl Service {
         };
         context.spawn(service.clone().keep_freezes_in_sync());
         context.spawn(service.clone().follow_pause());
-        if let Some(role) = context.store.role() {
+        if let Some(role) = context.store.info().role() {
             context.spawn(service.clone().follow_rollbacks(role));
         }
-        if context.store.partition().is_some() {
+        if context.store.info().partition().is_some() {
             context.spawn(service.clone().follow_definitions());
             context.spawn(service.clone().follow_assignment());
             context.spawn(service.clone().follow_run_transfers());
@@ -197,7 +197,7 @@ impl Service {
 
             // After a restore, the journal may contain locks on keys that another partition can grant. Never renew
             // those.
-            if let Some(partition) = self.store().partition()
+            if let Some(partition) = self.store().info().partition()
                 && !partition.known().assignment.owns(partition.name(), &renew.key)
             {
                 let not_held = self.require_active().map(|()| Reply::Renew(None));
@@ -416,12 +416,12 @@ impl Service {
         if self.is_draining() {
             reasons.push(ApiError::Draining.to_string());
         }
-        if self.store().is_full() {
+        if self.store().status().is_full {
             reasons.push(ApiError::StoreFull.to_string());
         }
         if let Some(Role::Standby { active_address }) = self.role() {
             let mut reasons = vec![ApiError::not_active(active_address).to_string()];
-            if let Some(problem) = self.store().problem() {
+            if let Some(problem) = self.store().status().problem {
                 reasons.push(problem);
             }
             return Err(reasons);
@@ -437,7 +437,7 @@ impl Service {
     /// Returns the role of this server, or `None` if its store is not shared.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
-        self.store().role().map(|role| role.borrow().clone())
+        self.store().info().role().map(|role| role.borrow().clone())
     }
 
     /// Returns the active server's address (empty if unknown) if this server is rejecting calls as a standby. That
@@ -473,7 +473,7 @@ impl Service {
     /// The random ID that was assigned when the store was created.
     #[must_use]
     pub fn store_id(&self) -> [u8; 16] {
-        self.store().store_id()
+        self.store().info().id
     }
 
     #[must_use]

@@ -24,7 +24,7 @@ pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 impl Service {
     /// Polls the assignment and reacts to changes until the service is closed.
     pub(super) async fn follow_assignment(self) {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return;
         };
 
@@ -84,7 +84,7 @@ impl Service {
     /// Loops until the service is closed. This is a separate task from [`follow_assignment`](Self::follow_assignment),
     /// because reading another partition's journal can be slow.
     pub(super) async fn follow_run_transfers(self) {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return;
         };
         while !self.shards.context.is_closed() {

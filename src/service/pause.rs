@@ -19,7 +19,7 @@ impl Service {
     pub(crate) fn paused_for(&self) -> Option<Duration> {
         let after_crash = *self.shards.context.pause.lock();
         let after_crash = after_crash.map(|pause| pause.end.since(self.clock().now()));
-        let left = after_crash.max(self.store().pause_after_rollback())?;
+        let left = after_crash.max(self.store().pause().map(|pause| pause.left))?;
         (!left.is_zero()).then_some(left)
     }
 
@@ -29,7 +29,7 @@ impl Service {
         self.require_active()?;
         let left = self.paused_for();
         if left.is_some() {
-            let stored = self.store().end_pause_after_rollback().await;
+            let stored = self.store().end_pause().await;
             stored.map_err(|error| ApiError::from(&error))?;
             if let Some(pause) = &mut *self.shards.context.pause.lock() {
                 pause.end = self.clock().now();
@@ -53,10 +53,10 @@ impl Service {
                 "grants are paused because the store was not shut down cleanly and may have lost locks; grants resume \
                  once the leases of those locks have expired"
             );
-        } else if self.store().role().is_none()
-            && let Some(duration) = self.store().pause_after_rollback()
+        } else if self.store().info().role().is_none()
+            && let Some(pause) = self.store().pause()
         {
-            log_stored_pause(duration);
+            log_stored_pause(pause.left);
         } else {
             return;
         }
@@ -69,8 +69,8 @@ impl Service {
         let mut closed = self.shards.context.closed.subscribe();
         loop {
             let follow = async {
-                if let Some(duration) = self.store().pause_after_rollback() {
-                    log_stored_pause(duration);
+                if let Some(pause) = self.store().pause() {
+                    log_stored_pause(pause.left);
                     self.end_doubt_after_pause().await;
                 }
                 std::future::pending::<()>().await;

@@ -24,7 +24,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     }
 
     let now = context.clock.now();
-    let keeps_tickets = context.store.is_persistent();
+    let keeps_tickets = context.store.info().is_persistent;
     let mut streams_timeout = timeout - timeout / RESERVED_TIME_DIVISOR;
     if keeps_tickets {
         streams_timeout = streams_timeout.min(PERSISTENT_STREAMS_TIMEOUT);

@@ -99,7 +99,7 @@ impl Service {
 
     /// Returns the warning about a transaction pooler, which lasts until the server restarts.
     pub(crate) fn pooler_warning(&self) -> Option<Warning> {
-        self.store().condition().has_transaction_pooler.then(|| Warning {
+        self.store().status().has_transaction_pooler.then(|| Warning {
             kind: WarningKind::TransactionPooler,
             message:
                 "This server reaches PostgreSQL through a pooler in transaction mode, so its session settings can \
@@ -112,7 +112,7 @@ impl Service {
 
     /// Returns one warning for each background task that keeps failing.
     pub(crate) fn maintenance_warnings(&self) -> Vec<Warning> {
-        let mut failing = self.store().condition().failing_tasks;
+        let mut failing = self.store().status().failing_tasks;
         failing.extend(self.maintenance().failing());
         let warnings = failing.into_iter().map(|(task, error)| Warning {
             kind: WarningKind::MaintenanceFailed,
@@ -129,7 +129,7 @@ impl Service {
 
     /// Returns how long this server has been active, if it took over from another server.
     pub(crate) fn since_take_over(&self) -> Option<Duration> {
-        self.active_for().filter(|_| self.store().condition().is_take_over)
+        self.active_for().filter(|_| self.store().status().is_take_over)
     }
 
     /// Returns when the server's certificate expires, as a Unix timestamp in seconds.
@@ -155,11 +155,9 @@ impl Service {
         };
     }
 
-    /// Reloads the database password and certificates, and raises or clears the corresponding warning.
-    pub(crate) async fn reload_credentials(&self) -> Result<(), String> {
-        let reloaded = self.store().reload_credentials().await;
-        self.set_reload_problem(CREDENTIALS, reloaded.clone().err());
-        reloaded
+    /// Raises the warning that the database's password or certificates cannot be used, or clears it.
+    pub(crate) fn set_credential_problem(&self, problem: Option<String>) {
+        self.set_reload_problem(CREDENTIALS, problem);
     }
 
     fn reload_warning(&self) -> Option<Warning> {
@@ -194,20 +192,20 @@ impl Service {
 
     fn commit_warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::new();
+        let status = self.store().status();
         // A full store has its own alert. Its writes are slow only because they are waiting for free space.
-        if self.store().is_full() {
+        if status.is_full {
             return warnings;
         }
 
-        let condition = self.store().condition();
-        if let Some(lasted) = condition.hanging_write {
+        if let Some(lasted) = status.hanging_write {
             let message = format!(
                 "A commit has been hanging for {}, so no locks can be granted. Check the store's disk or database.",
                 whole_seconds(lasted)
             );
             warnings.push(Warning::new(WarningKind::HangingCommit, message));
         }
-        if let Some(took) = condition.slow_write {
+        if let Some(took) = status.slow_write {
             let message = format!(
                 "Commits are slow: a recent one took {}ms. Check the store's disk or database.",
                 took.as_millis()
@@ -218,14 +216,13 @@ impl Service {
     }
 
     fn standby_warning(&self) -> Option<Warning> {
-        let store = self.store();
-        let condition = store.condition();
-        if let Some(reason) = condition.full_reason {
+        let status = self.store().status();
+        if let Some(reason) = status.full_reason {
             let message = format!("No server can become active because {reason}. Free up space in the database.");
             return Some(Warning::new(WarningKind::CannotTakeOver, message));
         }
 
-        let reason = store.problem().or(condition.write_obstacle)?;
+        let reason = status.problem.or(status.write_obstacle)?;
         Some(Warning {
             kind: WarningKind::CannotTakeOver,
             message: "This standby cannot take over because it cannot use its database.".to_owned(),
@@ -250,7 +247,7 @@ impl Service {
     }
 
     fn database_certificate_warning(&self) -> Option<Warning> {
-        let validity = self.store().condition().client_certificate?;
+        let validity = self.store().status().client_certificate?;
         let now = unix_seconds();
         validity.is_expiring(now).then(|| {
             let message = format!(

@@ -43,7 +43,7 @@ pub(super) struct CredentialCheck {
     /// The latest test login that the database rejected.
     rejection: Mutex<Option<Rejection>>,
     /// A copy for the warnings, which must not wait for a stalled reload.
-    client_certificate: Mutex<Option<Validity>>,
+    client_certificate: Arc<Mutex<Option<Validity>>>,
 }
 
 struct Rejection {
@@ -67,7 +67,7 @@ impl CredentialCheck {
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
         Self {
-            client_certificate: Mutex::new(client_certificate_of(&credentials)),
+            client_certificate: Arc::new(Mutex::new(client_certificate_of(&credentials))),
             credentials,
             log_in: Box::new(move || Box::pin(log_in())),
             verified: AtomicU64::new(0),
@@ -111,9 +111,9 @@ impl CredentialCheck {
         result
     }
 
-    /// Returns the validity period of the client certificate as of the latest run.
-    pub(super) fn client_certificate(&self) -> Option<Validity> {
-        *self.client_certificate.lock()
+    /// Returns the validity period of the client certificate, which each run updates.
+    pub(super) fn client_certificate(&self) -> Arc<Mutex<Option<Validity>>> {
+        Arc::clone(&self.client_certificate)
     }
 
     /// Lets the next run log in at once, and restarts the backoff schedule.

@@ -6,20 +6,24 @@
 //! across restarts, provided that the wall clock was not set back and that the shard used fewer than 2^20 numbers per
 //! second on average.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use ticketlock_core::output::Step;
 use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 
-use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
+use super::{
+    AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, Store, StoreError, StoreInfo,
+    StoreLoad, StoreStatus, StoredHistory, StoredPause,
+};
 use crate::store::shard_records::{ShardRecords, extra_records, take_ticket_extras};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
 /// Stores all records in the memory of this process.
 pub struct MemoryStore {
-    store_id: [u8; 16],
+    info: StoreInfo,
     shards: Vec<Mutex<StoredShard>>,
 }
 
@@ -40,8 +44,20 @@ impl MemoryStore {
                 records: ShardRecords::new(base),
             })
         };
+        let info = StoreInfo {
+            id: store_id,
+            name: "memory",
+            is_persistent: false,
+            limits: CommitLimits::UNLIMITED,
+            keeps_commit_order: true,
+            unsynced_lease_max: None,
+            lost_lease_max: None,
+            role: None,
+            partition: None,
+            settings: Arc::default(),
+        };
         Self {
-            store_id,
+            info,
             shards: (0..shards.get()).map(|_| new_shard()).collect(),
         }
     }
@@ -85,89 +101,81 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn store_id(&self) -> [u8; 16] {
-        self.store_id
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn name(&self) -> &'static str {
-        "memory"
+    fn status(&self) -> StoreStatus {
+        StoreStatus {
+            durability: "all locks are lost when the server stops",
+            ..StoreStatus::default()
+        }
     }
 
-    fn durability(&self) -> &'static str {
-        "all locks are lost when the server stops"
+    fn free_bytes(&self) -> Option<u64> {
+        None
     }
 
-    fn is_persistent(&self) -> bool {
-        false
+    fn load(&self, _unsent: usize) -> StoreLoad {
+        StoreLoad::Normal
     }
 
-    fn limits(&self) -> CommitLimits {
-        CommitLimits::UNLIMITED
-    }
-
-    fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
+    fn acquire(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
         Box::pin(async move {
             let mut stored = self.shard(shard)?.lock();
             stored.epoch += 1;
+
+            let mut extras = ShardExtras::default();
+            for (ticket, tag) in stored.records.ticket_tags() {
+                if let Some(own) = tag.as_deref() {
+                    extras.tickets.push((ticket, own.clone()));
+                }
+            }
+            extras.records = stored.records.extras().collect();
+            extras.causes_of_ends = stored.records.causes_of_ends();
             Ok(AcquiredShard {
                 epoch: stored.epoch,
                 records: stored.records.to_records(),
+                extras,
+                ages: Vec::new(),
             })
         })
     }
 
-    fn keeps_definitions(&self) -> bool {
-        true
-    }
-
-    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
-        let stored = self.shard(shard).ok()?.lock();
-        let mut all = ShardExtras::default();
-        for (ticket, tag) in stored.records.ticket_tags() {
-            if let Some(extras) = tag.as_deref() {
-                all.tickets.push((ticket, extras.clone()));
-            }
-        }
-        all.records = stored.records.extras().collect();
-        all.causes_of_ends = stored.records.causes_of_ends();
-        Some(all)
-    }
-
-    fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
-    }
-
-    fn commit_with_extras(
-        &self,
-        shard: u32,
-        epoch: u64,
-        changes: Vec<Change>,
-        extras: Vec<(usize, Extra)>,
-        callback: CommitCallback,
-    ) {
-        callback.report(self.apply(shard, epoch, changes.into_iter(), &extras));
+    fn commit(&self, commit: Commit, callback: CommitCallback) {
+        callback.report(self.apply(commit.shard, commit.epoch, commit.changes.into_iter(), &commit.extras));
     }
 
     fn as_memory(&self) -> Option<&MemoryStore> {
         Some(self)
     }
 
-    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+    fn heartbeat(&self) {}
+
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<StoredHistory, StoreError>> {
         let selected = (0..)
             .zip(&self.shards)
             .filter(|(shard, _)| query.includes_shard(*shard));
-        let gaps = selected.filter_map(|(_, stored)| stored.lock().records.history_gap());
-        Box::pin(std::future::ready(Ok(gaps.max())))
+        let history = query.merge(selected.map(|(_, stored)| stored.lock().records.history(&query)));
+        Box::pin(ready(Ok(history)))
     }
 
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
-        let mut found = Vec::new();
-        for (shard, stored) in (0..).zip(&self.shards) {
-            if query.includes_shard(shard) {
-                found.extend(stored.lock().records.history(&query));
-            }
-        }
-        let found = query.merge(found);
-        Box::pin(std::future::ready(Ok(found)))
+    fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
+        let error = StoreError::Unavailable("the memory store does not support backups".to_owned());
+        Box::pin(ready(Err(error)))
+    }
+
+    fn pause(&self) -> Option<StoredPause> {
+        None
+    }
+
+    fn end_pause(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn end_doubt(&self) {}
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
     }
 }

@@ -13,7 +13,7 @@ use ticketlock_core::record::{
 use ticketlock_core::types::{TicketId, Token};
 
 use super::stored_extra::StoredExtra;
-use super::types::{HistoryQuery, PastTicket};
+use super::types::{HistoryQuery, PastTicket, StoredHistory};
 
 /// Bound: how many ended tickets a shard keeps as history. A higher limit would slow down all locks, because the
 /// tickets would be evicted from the CPU caches before they are freed.
@@ -299,14 +299,13 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
     }
 
     /// Returns the most recently ended tickets that match the query, newest first.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
+    pub(super) fn history(&self, query: &HistoryQuery) -> StoredHistory {
         let latest_first = self.past.iter().rev();
         let matching = latest_first.filter(|ended| query.matches(&ended.spec.key));
-        matching.take(query.limit).cloned().collect()
-    }
-
-    pub(super) fn history_gap(&self) -> Option<u64> {
-        self.history_gap
+        StoredHistory {
+            tickets: matching.take(query.limit).cloned().collect(),
+            gap: self.history_gap,
+        }
     }
 
     /// Returns a record's tag, and a change that would rewrite the record.

@@ -8,30 +8,74 @@ use std::time::Duration;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::control::{Freeze, Notice};
 use ticketlock_core::job::{Correction, Job};
-use ticketlock_core::record::{Change, EndReason, Extra, Records, TicketEnd};
+use ticketlock_core::record::{Change, EndReason, Extra, Records, ShardExtras, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
 use ticketlock_input::validity::Validity;
 
+use super::journal::Partition;
 use super::maintenance::MaintenanceTask;
-use crate::sync::oneshot;
+use super::settings::StoredSettings;
+use crate::sync::{oneshot, watch};
 
 /// A boxed future, which makes [`Store`](super::Store) usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A store's space usage and write retries.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StoreUsage {
-    /// The free space for records in bytes, or `None` if it is unknown.
-    pub free_bytes: Option<u64>,
+/// The properties of a store that do not change while it is open.
+#[derive(Clone)]
+pub struct StoreInfo {
+    /// A random ID assigned when the store was created. Clients use it to detect that the store was replaced and their
+    /// locks are gone.
+    pub id: [u8; 16],
+    /// The name of the store in `--store`, in logs and in `GetServerInfo`.
+    pub name: &'static str,
+    /// True if the records outlive the process, so that locks and waiting requests survive a server restart.
+    pub is_persistent: bool,
+    pub limits: CommitLimits,
+    /// True if a shard may have several commits in flight. The store must then let a commit succeed only if all earlier
+    /// commits of the same epoch succeeded.
+    pub keeps_commit_order: bool,
+    /// The longest lease that may be committed without waiting for an fsync, or `None` if every commit waits for one.
+    pub unsynced_lease_max: Option<Duration>,
+    /// If committed changes may have been lost before the store was opened, the longest lease that they could contain.
+    pub lost_lease_max: Option<Duration>,
+    /// Set if the store is shared between servers. Even a reply that changes nothing must then wait for a commit,
+    /// because another server may already have taken over.
+    pub role: Option<watch::Receiver<Role>>,
+    /// Set if this server owns only part of the keyspace.
+    pub partition: Option<Arc<Partition>>,
+    pub settings: Arc<StoredSettings>,
+}
+
+impl StoreInfo {
+    /// Subscribes to this server's role, if the store is shared. The current role does not count as a change.
+    #[must_use]
+    pub fn role(&self) -> Option<watch::Receiver<Role>> {
+        let mut role = self.role.clone()?;
+        role.borrow_and_update();
+        Some(role)
+    }
+
+    #[must_use]
+    pub fn partition(&self) -> Option<&Partition> {
+        self.partition.as_deref()
+    }
+}
+
+/// A snapshot of a store's health, from which the server derives its warnings and metrics.
+#[derive(Clone, Debug, Default)]
+pub struct StoreStatus {
+    /// A short description for operators of which failures the records survive.
+    pub durability: &'static str,
+    /// True if there is no space for new locks.
+    pub is_full: bool,
+    /// The error that currently prevents this standby from using the store.
+    pub problem: Option<String>,
     /// The total size of the entries needed to load the store.
     pub used_bytes: u64,
     /// The number of writes that were retried because their outcome was unknown.
     pub repeated_writes: u64,
-}
-
-/// A store's view of its own health, from which the server derives its warnings.
-#[derive(Clone, Debug, Default)]
-pub struct StoreCondition {
+    /// How many times this server has detected a rollback, in which its shared database lost committed changes.
+    pub rollbacks: u64,
     /// How long the current write has been running, if it is hung.
     pub(crate) hanging_write: Option<Duration>,
     /// The duration of the latest slow write, if several recent writes were slow.
@@ -48,6 +92,34 @@ pub struct StoreCondition {
     pub(crate) has_transaction_pooler: bool,
     /// The validity period of the client certificate that this server presents to its database.
     pub(crate) client_certificate: Option<Validity>,
+}
+
+/// Whether a store can take new lock requests. Existing locks can always be renewed and unlocked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreLoad {
+    Normal,
+    /// The backlog of changes is so large that adding to it would delay renewals and unlocks.
+    Overloaded,
+    /// There is no space for new locks.
+    Full,
+}
+
+/// The grant pause after a restore or a rollback.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredPause {
+    /// Zero if the pause is over, but tickets may still be in doubt.
+    pub left: Duration,
+    /// True if a restore is the only reason for the pause, so that no ticket is in doubt.
+    pub is_after_restore: bool,
+}
+
+/// The result of [`Store::history`](super::Store::history).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredHistory {
+    /// Newest first.
+    pub tickets: Vec<PastTicket>,
+    /// The Unix time in seconds up to which tickets may be missing, or `None` if the history is complete.
+    pub gap: Option<u64>,
 }
 
 /// A hold or a wait that has ended.
@@ -90,11 +162,16 @@ impl HistoryQuery {
         }
     }
 
-    /// Merges the results from several shards, newest first, and applies the limit.
-    pub(super) fn merge(&self, mut found: Vec<PastTicket>) -> Vec<PastTicket> {
-        found.sort_by_key(|ended| std::cmp::Reverse(ended.unix_seconds));
-        found.truncate(self.limit);
-        found
+    /// Merges the results from several shards, and applies the limit.
+    pub(super) fn merge(&self, of_shards: impl Iterator<Item = StoredHistory>) -> StoredHistory {
+        let mut all = StoredHistory::default();
+        for history in of_shards {
+            all.tickets.extend(history.tickets);
+            all.gap = all.gap.max(history.gap);
+        }
+        all.tickets.sort_by_key(|ended| std::cmp::Reverse(ended.unix_seconds));
+        all.tickets.truncate(self.limit);
+        all
     }
 }
 
@@ -110,12 +187,42 @@ pub enum Role {
     },
 }
 
-/// The result of [`Store::acquire_shard`](super::Store::acquire_shard).
+/// The result of [`Store::acquire`](super::Store::acquire).
 #[derive(Clone, Debug)]
 pub struct AcquiredShard {
     /// The epoch for commits. It is greater than all earlier epochs of the shard.
     pub epoch: u64,
     pub records: Records,
+    pub extras: ShardExtras,
+    /// How long each ticket has been holding or waiting. Tickets of unknown age are omitted.
+    pub ages: Vec<(TicketId, Duration)>,
+}
+
+/// Changes of one shard that are stored atomically.
+#[derive(Debug)]
+pub struct Commit {
+    pub shard: u32,
+    /// The value that [`Store::acquire`](super::Store::acquire) returned.
+    pub epoch: u64,
+    pub changes: Vec<Change>,
+    /// Each extra is paired with the index of its change in `changes`.
+    pub extras: Vec<(usize, Extra)>,
+    /// False if a power loss may undo this commit, together with all later ones.
+    pub needs_sync: bool,
+}
+
+impl Commit {
+    /// Creates a commit that waits for its fsync.
+    #[must_use]
+    pub fn new(shard: u32, epoch: u64, changes: Vec<Change>) -> Self {
+        Self {
+            shard,
+            epoch,
+            changes,
+            extras: Vec::new(),
+            needs_sync: true,
+        }
+    }
 }
 
 /// Reports the result of a commit. Dropping it without reporting counts as an unknown outcome.

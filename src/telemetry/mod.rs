@@ -361,9 +361,9 @@ impl Telemetry {
         let recorder = Recorder::new(self.is_enabled);
         let store = service.store();
         recorder
-            .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
+            .gauge(&names::STORE_INFO, &[store.info().name, store.status().durability])
             .set(1.0);
-        let store_id = format!("{:032x}", u128::from_be_bytes(store.store_id()));
+        let store_id = format!("{:032x}", u128::from_be_bytes(store.info().id));
         recorder.gauge(&names::STORE_ID_INFO, &[&store_id]).set(1.0);
 
         for job in service.monitored_jobs() {
@@ -393,7 +393,7 @@ impl Telemetry {
         }
 
         let moving = recorder.gauge(&names::MOVING_PREFIXES, &[]);
-        let Some(partition) = store.partition() else {
+        let Some(partition) = store.info().partition() else {
             return recorder.render();
         };
         recorder.gauge(&names::PARTITION_INFO, &[partition.name()]).set(1.0);
@@ -477,23 +477,23 @@ impl Telemetry {
         self.recorder.collect_process();
 
         let store = service.store();
-        let accepts = if store.is_full() { 0.0 } else { 1.0 };
+        let status = store.status();
+        let accepts = if status.is_full { 0.0 } else { 1.0 };
         self.recorder.gauge(&names::ACCEPTS_NEW_LOCKS, &[]).set(accepts);
-        let usage = store.usage();
-        if let Some(free) = usage.free_bytes {
+        if let Some(free) = store.free_bytes() {
             self.recorder
                 .gauge(&names::STORE_FREE, &[])
                 .set(gauge_value_of_bytes(free));
         }
         self.recorder
             .gauge(&names::STORE_USED, &[])
-            .set(gauge_value_of_bytes(usage.used_bytes));
+            .set(gauge_value_of_bytes(status.used_bytes));
         self.recorder
             .counter(&names::STORE_REPEATED_WRITES, &[])
-            .absolute(usage.repeated_writes);
+            .absolute(status.repeated_writes);
         self.recorder
             .counter(&names::STORE_LOSSES, &[])
-            .absolute(store.rollbacks());
+            .absolute(status.rollbacks);
     }
 
     /// Moves the commits counted in `instant_commits` into the commit histograms.

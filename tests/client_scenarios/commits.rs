@@ -34,7 +34,7 @@ impl HeldKey {
     async fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let config = config(|config| config.core.ack_timeout = ACK_TIMEOUT);
-        let store = file::open(folder.path(), config.shards, Clock::new(), &IdSource::system()).await;
+        let store = file::open(folder.path(), config.shards, None, Clock::new(), &IdSource::system()).await;
         let faults = Faults::default();
         faults.keep_commit_order();
         let store = FaultyStore::new(store.expect("a store"), faults.clone());

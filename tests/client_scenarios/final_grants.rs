@@ -12,7 +12,7 @@ use test_support::test_session::{TestSession, lock_call, unlock_call};
 use test_support::wait::{outlast, wait_until};
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::{Store, file, postgres};
+use ticketlock::store::{SharedCredentials, Store, file, postgres};
 use ticketlock_proto::v1;
 use tokio::runtime::Runtime;
 
@@ -66,8 +66,17 @@ impl Site {
     fn on_postgres(database: &Database) -> Self {
         let url = database.postgres_url();
         Self::start(async |config| {
-            let store = postgres::open(&url, String::new(), config.shards, Clock::new(), &IdSource::system()).await;
-            store.expect("a store")
+            let opened = postgres::open(
+                &url,
+                SharedCredentials::default(),
+                String::new(),
+                config.shards,
+                Clock::new(),
+                &IdSource::system(),
+            )
+            .await;
+            let (store, _) = opened.expect("a store");
+            store
         })
     }
 
@@ -103,7 +112,7 @@ pub fn a_hand_over_takes_one_round_trip(language: Language) {
 
     let folder = tempfile::tempdir().expect("a folder");
     check(Site::start(async |config| {
-        let store = file::open(folder.path(), config.shards, Clock::new(), &IdSource::system()).await;
+        let store = file::open(folder.path(), config.shards, None, Clock::new(), &IdSource::system()).await;
         store.expect("a store")
     }));
     let database = Database::start(DatabaseKind::Postgres, None);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::store_contract::check_store;
 use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::{etcd, postgres};
+use ticketlock::store::{SharedCredentials, etcd, postgres};
 use ticketlock_core::sharding::ShardCount;
 
 #[tokio::test]
@@ -17,8 +17,17 @@ async fn postgres_store_passes_contract() {
         let (port, number) = (database.port, number.get());
         let url = format!("postgres://postgres:{PASSWORD}@127.0.0.1:{port}/postgres?prefix=test{number}_");
         let shards = ShardCount::new(4).expect("a power of two");
-        let store = postgres::open(&url, String::new(), shards, Clock::new(), &IdSource::system()).await;
-        store.expect("opened")
+        let opened = postgres::open(
+            &url,
+            SharedCredentials::default(),
+            String::new(),
+            shards,
+            Clock::new(),
+            &IdSource::system(),
+        )
+        .await;
+        let (store, _) = opened.expect("opened");
+        store
     };
     check_store(open).await;
 }
@@ -31,8 +40,17 @@ async fn etcd_store_passes_contract() {
         number.set(number.get() + 1);
         let url = format!("etcd://127.0.0.1:{}?prefix=test{}/", database.port, number.get());
         let shards = ShardCount::new(4).expect("a power of two");
-        let store = etcd::open(&url, String::new(), shards, Clock::new(), &IdSource::system()).await;
-        store.expect("opened")
+        let opened = etcd::open(
+            &url,
+            SharedCredentials::default(),
+            String::new(),
+            shards,
+            Clock::new(),
+            &IdSource::system(),
+        )
+        .await;
+        let (store, _) = opened.expect("opened");
+        store
     };
     check_store(open).await;
 }

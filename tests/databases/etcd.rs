@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
+use test_support::driver_contract::check_driver;
 use test_support::ports::free_port;
 use test_support::programs::serve_command;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::{outlast, wait_until, wait_until_async};
 use ticketlock::service::IdSource;
 use ticketlock::store::etcd::EtcdDriver;
-use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
+use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{Client, Config, Error, RangeRequest, TxnRequest};
 

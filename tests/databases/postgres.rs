@@ -10,13 +10,14 @@ use rustix::process::Signal;
 use test_support::certificates::Certified;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
+use test_support::driver_contract::check_driver;
 use test_support::programs::{serve_command, ticketlock_command};
 use test_support::small_disk::SmallDisk;
 use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
+use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
 use ticketlock::store::postgres::{self, PostgresDriver};
-use ticketlock::store::{Role, Store as _};
+use ticketlock::store::{Role, SharedCredentials, Store as _};
 use ticketlock_core::sharding::ShardCount;
 use tokio_postgres::{Client, NoTls};
 
@@ -216,14 +217,21 @@ async fn each_host_is_tried_and_described() {
     first.signal(Signal::STOP);
     let url = format!("postgres://postgres:{PASSWORD}@{one},{two}/postgres");
     let (shards, ids) = (ShardCount::new(1).expect("a power of two"), IdSource::system());
-    let store = postgres::open(&url, String::new(), shards, Clock::new(), &ids)
-        .await
-        .expect("opened");
+    let (store, _) = postgres::open(
+        &url,
+        SharedCredentials::default(),
+        String::new(),
+        shards,
+        Clock::new(),
+        &ids,
+    )
+    .await
+    .expect("opened");
     let wait_for_problem = |expected: &str| {
         wait_until(expected, || {
             store.heartbeat();
             second.psql("show transaction_read_only") == "on"
-                && store.problem().is_some_and(|problem| problem.contains(expected))
+                && store.status().problem.is_some_and(|problem| problem.contains(expected))
         })
     };
     second.set_in_postgres("default_transaction_read_only", "on");
@@ -233,9 +241,9 @@ async fn each_host_is_tried_and_described() {
     first.kill();
     wait_for_problem(&format!("{one}: Connection refused"));
     second.set_in_postgres("default_transaction_read_only", "off");
-    let mut role = store.role().expect("shared");
+    let mut role = store.info().role().expect("shared");
     role.wait_for(|role| *role == Role::Active).await.expect("open");
-    assert_eq!(store.problem(), None);
+    assert_eq!(store.status().problem, None);
 }
 
 /// If the disk of the database is full, the journal is not damaged, and continues when there is space.

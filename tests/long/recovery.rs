@@ -34,7 +34,9 @@ fn request(key: String) -> LockRequest {
 async fn acquire_locks(dir: &std::path::Path) {
     let config = Arc::new(ServerConfig::default());
     let (clock, ids) = (Clock::new(), IdSource::seeded(1));
-    let store = file::open(dir, config.shards, clock, &ids).await.expect("a new store");
+    let store = file::open(dir, config.shards, None, clock, &ids)
+        .await
+        .expect("a new store");
     let service = Service::start(Arc::new(store), config, clock, ids, Arc::new(NoObserver));
     let service = service.await.expect("it starts");
     let mut tasks = JoinSet::new();

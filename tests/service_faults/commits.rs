@@ -91,9 +91,10 @@ async fn commands_in_flight_share_a_commit_and_keep_their_order() {
 #[tokio::test(start_paused = true)]
 async fn overlapping_commits_release_only_their_own_steps() {
     for fault in [None, Some(Fault::UnknownNotApplied)] {
-        let server = start_service().await;
+        let faults = Faults::default();
+        faults.keep_commit_order();
+        let server = start_service_with_faults(ServerConfig::default(), Arc::new(NoObserver), faults).await;
         let shard = server.shard_of("k");
-        server.faults.keep_commit_order();
         server.faults.hold_commits(shard);
         let mut first = pin!(server.lock("k", "a", 1));
         let mut second = pin!(server.service.lock(request("k", "b", 2), closed_by_client()));

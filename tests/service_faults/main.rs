@@ -43,9 +43,13 @@ async fn start_service() -> TestService {
 
 /// As [`start_service`], with another configuration and an observer.
 async fn start_service_with(config: ServerConfig, observer: Arc<dyn Observer>) -> TestService {
+    start_service_with_faults(config, observer, Faults::default()).await
+}
+
+/// As [`start_service_with`], for faults that must be set before the store is created.
+async fn start_service_with_faults(config: ServerConfig, observer: Arc<dyn Observer>, faults: Faults) -> TestService {
     let shards = ShardCount::new(4).expect("a power of two");
     let config = ServerConfig { shards, ..config };
-    let faults = Faults::default();
     let store = FaultyStore::new(MemoryStore::new([1; 16], shards, 1_000), faults.clone());
     let service = Service::start(
         Arc::new(store),

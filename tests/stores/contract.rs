@@ -25,7 +25,7 @@ async fn file_store_passes_contract() {
     let open = async || {
         let dir = tempfile::tempdir().expect("a directory");
         let shards = ShardCount::new(4).expect("a power of two");
-        let store = file::open(dir.path(), shards, Clock::new(), &IdSource::system()).await;
+        let store = file::open(dir.path(), shards, None, Clock::new(), &IdSource::system()).await;
         let store = store.expect("opened");
         dirs.borrow_mut().push(dir);
         store
@@ -82,5 +82,5 @@ async fn memory_store_counts_from_the_wall_clock() {
 #[tokio::test]
 async fn memory_store_refuses_unknown_shards() {
     let store: Arc<dyn Store> = Arc::new(new_memory_store());
-    assert!(matches!(store.acquire_shard(4).await, Err(StoreError::Unavailable(_))));
+    assert!(matches!(store.acquire(4).await, Err(StoreError::Unavailable(_))));
 }

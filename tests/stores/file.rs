@@ -17,7 +17,7 @@ use std::time::SystemTime;
 
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::file::{self, OpenError};
-use ticketlock::store::{CommitCallback, JournalStore, Store, StoreError};
+use ticketlock::store::{Commit, CommitCallback, JournalStore, Store, StoreError};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Records, TicketRecord,
 };
@@ -34,17 +34,17 @@ async fn open(dir: &Path) -> Result<JournalStore, OpenError> {
 
 async fn open_with(dir: &Path, shards: u32) -> Result<JournalStore, OpenError> {
     let shards = ShardCount::new(shards).expect("a power of two");
-    file::open(dir, shards, Clock::new(), &IdSource::system()).await
+    file::open(dir, shards, None, Clock::new(), &IdSource::system()).await
 }
 
 async fn commit(store: &JournalStore, shard: u32, epoch: u64, changes: Vec<Change>) -> Result<(), StoreError> {
     let (callback, result) = CommitCallback::channel();
-    store.commit(shard, epoch, changes, callback);
+    store.commit(Commit::new(shard, epoch, changes), callback);
     result.await
 }
 
 async fn acquire(store: &JournalStore, shard: u32) -> (u64, Records) {
-    let acquired = store.acquire_shard(shard).await.expect("the shard exists");
+    let acquired = store.acquire(shard).await.expect("the shard exists");
     (acquired.epoch, acquired.records)
 }
 

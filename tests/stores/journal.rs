@@ -18,7 +18,7 @@ use ticketlock::status::ApiError;
 use ticketlock::store::journal::{
     DriverError, EntryHeader, EntryId, JournalDriver, JournalOptions, JournalStore, StoreIdentity, first_entry,
 };
-use ticketlock::store::{CommitCallback, Role, Store, StoreError};
+use ticketlock::store::{Commit, CommitCallback, Role, Store, StoreError};
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;
@@ -100,7 +100,7 @@ impl TestJournal {
             unix_seconds: || START_SECONDS,
             has_thread: false,
         };
-        let store = JournalStore::start(self.clone(), options, Clock::new(), IdSource::seeded(seed));
+        let store = JournalStore::start(None, self.clone(), options, Clock::new(), IdSource::seeded(seed));
         store.await.expect("the journal is readable")
     }
 
@@ -176,18 +176,18 @@ impl JournalDriver for TestJournal {
 /// Starts a commit. An empty commit is a reply to an operation without changes.
 fn commit(store: &JournalStore, epoch: u64, changes: Vec<Change>) -> impl Future<Output = Result<(), StoreError>> {
     let (callback, result) = CommitCallback::channel();
-    store.commit(0, epoch, changes, callback);
+    store.commit(Commit::new(0, epoch, changes), callback);
     result
 }
 
 /// Waits until this server is active, and returns the epoch of its shard and the last mark.
 async fn acquire(store: &JournalStore) -> (u64, u64) {
-    let acquired = store.acquire_shard(0).await.expect("the server is active");
+    let acquired = store.acquire(0).await.expect("the server is active");
     (acquired.epoch, acquired.records.mark)
 }
 
 fn is_active(store: &JournalStore) -> bool {
-    *store.role().expect("a shared journal").borrow() == Role::Active
+    *store.info().role().expect("a shared journal").borrow() == Role::Active
 }
 
 /// With a sync for each shard, a restart on a slow disk would outlast short leases.
@@ -296,7 +296,7 @@ async fn a_server_resumes_at_once_after_its_late_entry() {
     journal.state().byte_time = Duration::from_millis(1);
     journal.fail_next(AppendFault::Hanging);
     assert!(commit(&store, epoch, Vec::new()).await.is_err());
-    let role = store.role().expect("a shared journal").borrow().clone();
+    let role = store.info().role().expect("a shared journal").borrow().clone();
     let active_address = "".into();
     assert_eq!(role, Role::Standby { active_address }, "it must not name itself");
 
@@ -369,7 +369,7 @@ async fn a_standby_waits_for_silence_or_a_shutdown() {
     let standby = Role::Standby {
         active_address: "http://server-1".into(),
     };
-    assert_eq!(*second.role().expect("a shared journal").borrow(), standby);
+    assert_eq!(*second.info().role().expect("a shared journal").borrow(), standby);
     first.close().await;
     let started = Instant::now();
     acquire(&second).await;
@@ -415,7 +415,7 @@ async fn a_journal_of_a_newer_format_is_left_alone() {
         *entry.get_mut(2).expect("the format") = 99;
         state.entries.len()
     };
-    let acquired = timeout(Duration::from_secs(60), standby.acquire_shard(0)).await;
+    let acquired = timeout(Duration::from_secs(60), standby.acquire(0)).await;
     assert!(acquired.is_err() && journal.state().entries.len() == entries);
 }
 

@@ -6,7 +6,6 @@ use crate::hints;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cause {
     /// The cluster has reached its space quota. etcd can apply a write and still report this.
     Full,

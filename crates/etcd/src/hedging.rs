@@ -26,7 +26,6 @@ impl Client {
     ///
     /// # Errors
     /// If etcd rejected the request, or if the first attempt on every member failed.
-    #[doc(hidden)]
     pub async fn hedged<T, F>(&self, request: impl Fn(Self) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,

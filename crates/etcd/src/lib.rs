@@ -26,7 +26,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use cause::{Cause, cause_of};
 use cluster::{Cluster, Token, with_token};
 use hints::{explain_login, with_hint};
@@ -37,7 +36,6 @@ use prost::Message;
 use target::Target;
 use ticketlock_input::credentials::{Credentials, Password, PasswordBytes};
 use ticketlock_input::lookup::{KnownStore, LOOKUP_TIMEOUT};
-#[doc(hidden)]
 pub use tls::load_client_certificate;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -71,7 +69,6 @@ pub enum Error {
 
 impl Error {
     /// Returns true if etcd has rejected the password, or if either side has rejected the other's certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_credential_error(&self) -> bool {
         let cause = cause_of(&self.to_string());
@@ -153,17 +150,11 @@ impl Client {
         Self::with_credentials(config, credentials, None)
     }
 
-    /// As [`new`](Self::new), but if DNS is slow or fails, the client uses a remembered address that shows this store.
-    /// It waits at least 2.5 s for a response, so a shorter timeout only applies to connecting and to hedging.
-    #[doc(hidden)]
-    pub fn for_store(config: Config, store: Arc<KnownStore>) -> Result<Self, Error> {
-        let credentials = config.fixed_credentials();
-        Self::with_credentials(config, credentials, Some(store))
-    }
-
-    /// As [`new`](Self::new), or as [`for_store`](Self::for_store) if there is a store. The password comes from
-    /// `credentials` instead of `config`, and so do the CAs and the client certificate if it has them.
-    #[doc(hidden)]
+    /// As [`new`](Self::new), but the password comes from `credentials` instead of `config`, and so do the CAs and the
+    /// client certificate if it has them.
+    ///
+    /// If there is a `store` and DNS is slow or fails, the client uses a remembered address that shows this store. It
+    /// then waits at least 2.5 s for a response, so a shorter timeout only applies to connecting and to hedging.
     pub fn with_credentials(
         config: Config,
         credentials: Arc<Credentials>,
@@ -269,7 +260,6 @@ impl Client {
     ///
     /// # Errors
     /// If etcd did not respond, or rejected the request.
-    #[doc(hidden)]
     pub async fn local_range(
         &self,
         keys: Range<Vec<u8>>,

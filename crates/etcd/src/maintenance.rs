@@ -26,7 +26,6 @@ impl Client {
     ///
     /// # Errors
     /// If etcd did not respond, or rejected the request.
-    #[doc(hidden)]
     pub async fn compact_unless_done(&self, revision: i64) -> Result<(), Error> {
         match self.compact(revision).await {
             Err(error) if cause_of(&error.to_string()) == Some(Cause::Compacted) => Ok(()),
@@ -50,7 +49,6 @@ impl Client {
     ///
     /// # Errors
     /// If etcd did not respond, or rejected the request.
-    #[doc(hidden)]
     pub async fn check_root_role(&self) -> Result<(), Error> {
         let request = HashRequest { revision: i64::MAX };
         match self.unary("/etcdserverpb.Maintenance/HashKV", request).await {
@@ -109,7 +107,6 @@ impl Client {
     ///
     /// # Errors
     /// If etcd did not respond, or rejected the request.
-    #[doc(hidden)]
     pub async fn voter_count(&self) -> Result<usize, Error> {
         let list: MemberListResponse = self.unary(MEMBER_LIST, Empty {}).await?;
         Ok(list.members.iter().filter(|member| !member.is_learner).count())

@@ -27,7 +27,6 @@ const ALPN_HTTP2: &[u8] = b"h2";
 ///
 /// # Errors
 /// If a file is invalid, or the certificate does not belong to the key.
-#[doc(hidden)]
 pub fn load_client_certificate(cert_file: &Path, key_file: &Path) -> Result<Reloadable<Identity>, String> {
     let provider = Arc::unwrap_or_clone(crypto_provider());
     load_identity("cert_file and key_file", cert_file, key_file, provider)

@@ -23,7 +23,6 @@ use crate::settings::{Host, Settings};
 use crate::tls::{ALTERNATIVES, Tls};
 
 /// Opens connections to a database with one or more hosts.
-#[non_exhaustive]
 pub struct Connector {
     /// The settings that all hosts have in common.
     config: Config,
@@ -37,7 +36,6 @@ pub struct Connector {
 }
 
 /// An open connection. It belongs to the runtime in which it was opened.
-#[non_exhaustive]
 pub struct Connection {
     /// Sends statements. Dropping it closes the connection.
     pub client: Client,
@@ -53,7 +51,6 @@ pub struct Connection {
 
 impl Connection {
     /// Returns false if the connection is closed, or if its host name has turned out to lead elsewhere.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_usable(&self) -> bool {
         !self.client.is_closed() && !self.remembered.as_ref().is_some_and(RememberedAddress::is_outdated)
@@ -61,7 +58,6 @@ impl Connection {
 
     /// Returns true if a different PostgreSQL process answers than at the first call, which reveals a pooler in
     /// transaction or statement mode. Returns false if the database does not tell.
-    #[doc(hidden)]
     pub async fn has_changed_backend(&self) -> bool {
         self.backend.has_changed(&self.client).await
     }
@@ -77,7 +73,6 @@ impl Connector {
     }
 
     /// As [`new`](Self::new), with the result of [`load_credentials`] for the same settings.
-    #[doc(hidden)]
     pub fn with_credentials(settings: &Settings, credentials: Arc<Credentials>) -> Result<Self, InvalidSetting> {
         let hosts = settings.hosts()?;
         let tls = Tls::new(settings, &credentials)?;
@@ -133,13 +128,11 @@ impl Connector {
     }
 
     /// Starts each login with the password in the file, in order to test it.
-    #[doc(hidden)]
     pub fn prefer_password_file(&mut self) {
         self.prefers_password_file = true;
     }
 
     /// Returns a connector with the same settings, for a [`snapshot`](Credentials::snapshot) of this one's credentials.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_snapshot(&self, credentials: Credentials) -> Self {
         Self {
@@ -179,7 +172,6 @@ impl Connector {
     }
 
     /// As [`connect`](Self::connect), but if DNS is slow or fails, this uses a remembered address that shows `store`.
-    #[doc(hidden)]
     pub fn connect_to_store<'a>(
         &'a self,
         store: Option<&'a KnownStore>,

@@ -12,7 +12,6 @@ use crate::settings::Settings;
 ///
 /// # Errors
 /// If a file cannot be used.
-#[doc(hidden)]
 pub fn load_credentials(settings: &Settings, password: Option<Password>) -> Result<Credentials, InvalidSetting> {
     let password = if let Some(path) = settings.get("password_file") {
         let password = Password::load("password_file", path.as_ref(), read_password_file);

@@ -10,7 +10,6 @@ use tokio_postgres::error::SqlState;
 /// A setting that cannot be used. The text names the setting and the alternative.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
-#[non_exhaustive]
 pub struct InvalidSetting(String);
 
 pub(crate) fn invalid(problem: impl Into<String>) -> InvalidSetting {
@@ -20,7 +19,6 @@ pub(crate) fn invalid(problem: impl Into<String>) -> InvalidSetting {
 /// The error if no host has accepted a connection. The text describes each host.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{problem}")]
-#[non_exhaustive]
 pub struct ConnectError {
     /// The least permanent of the problems of all hosts.
     pub kind: ConnectErrorKind,
@@ -33,7 +31,6 @@ pub struct ConnectError {
 
 /// The causes of a [`ConnectError`], from the least to the most permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ConnectErrorKind {
     /// The host does not respond, is starting or overloaded, or is a replica.
     Unavailable,
@@ -55,7 +52,6 @@ impl ConnectError {
 
     /// Returns true if a host has answered with SQLSTATE class 28, or if either side has rejected the other's
     /// certificate. That excludes PgBouncer's `08P01`, which can mean a wrong password or a full pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_credential_error(&self) -> bool {
         self.is_credential_error

@@ -19,7 +19,6 @@ mod settings;
 mod tls;
 
 pub use connector::{Connection, Connector};
-#[doc(hidden)]
 pub use credentials::load_credentials;
 pub use error::{ConnectError, ConnectErrorKind, InvalidSetting, describe};
 pub use settings::Settings;

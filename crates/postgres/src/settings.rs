@@ -41,7 +41,6 @@ const FROM_ENVIRONMENT: &str = "password channel_binding sslmode sslrootcert ssl
 
 /// The parameters of a connection, with the names that psql uses.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Settings {
     values: BTreeMap<String, OsString>,
     /// The hosts in the URL's authority part, each with its port, which can be empty.

@@ -21,7 +21,7 @@ use ticketlock::grpc::{Reloader, Server};
 use ticketlock::limits::Limits;
 use ticketlock::service::{Clock, IdSource, unix_seconds};
 use ticketlock::store::journal::DriverError;
-use ticketlock::store::{BoxFuture, MemoryStore, SharedCredentials, Store, etcd, file, postgres};
+use ticketlock::store::{BoxFuture, JournalStore, Logins, MemoryStore, SharedCredentials, Store, etcd, file, postgres};
 use ticketlock::telemetry::logging::{self, FilterHandle, LogFormat};
 use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
@@ -117,7 +117,7 @@ async fn serve(
     let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
     let credentials = SharedCredentials::default();
     let open = async || open_store(args, credentials.clone(), address.clone(), &ids, config.shards).await;
-    let (store, store_failure) = tokio::select! {
+    let OpenStore { store, failure, logins } = tokio::select! {
         biased;
         opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
         () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
@@ -136,15 +136,28 @@ async fn serve(
 
     let reloader = server.reloader();
     let shutdown = async move {
-        while wants_reload(&mut signals, has_terminal).await {
-            reload(&settings, &reloader, &log_filter).await;
+        let reloads = async {
+            while wants_reload(&mut signals, has_terminal).await {
+                reload(&settings, &reloader, logins.as_ref(), &log_filter).await;
+            }
+        };
+        let test_logins = async {
+            match &logins {
+                Some(logins) => logins.run(|problem| reloader.set_credential_problem(problem)).await,
+                None => std::future::pending::<()>().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = reloads => {}
+            () = test_logins => {}
         }
     };
     let serving = server.run_boxed(Box::new(grpc), http, Box::pin(shutdown));
     tokio::select! {
         biased;
         // Exit immediately, because the store can no longer persist what the server would grant.
-        failure = store_failure => {
+        failure = failure => {
             // Log the error instead of returning it: the caller would write it to standard error, which may block.
             tracing::error!("{failure}");
             return Ok(ExitCode::FAILURE);
@@ -218,7 +231,7 @@ fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
 }
 
 /// Reloads the configuration. Applies every setting that can change at runtime, or none if any setting is invalid.
-async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHandle) {
+async fn reload(earlier: &Settings, reloader: &Reloader, logins: Option<&Logins>, log_filter: &FilterHandle) {
     let reloaded = async {
         let (args, settings) = Settings::read(std::env::args_os().collect())?;
         log_warnings(&settings);
@@ -240,7 +253,12 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
             let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
             let changed_since_start = applied.join(", ");
             // A problem with the database must not keep an operator from changing limits or revoking tokens.
-            match reloader.reload_credentials().await {
+            let credentials = match logins {
+                Some(logins) => logins.reload().await,
+                None => Ok(()),
+            };
+            reloader.set_credential_problem(credentials.clone().err());
+            match credentials {
                 Ok(()) => tracing::info!(changed_since_start, "configuration reloaded"),
                 Err(error) => tracing::error!(
                     changed_since_start,
@@ -495,14 +513,31 @@ fn raise_file_limit() -> u32 {
     current.map_or(u32::MAX, |current| u32::try_from(current).unwrap_or(u32::MAX))
 }
 
-/// Opens the store. The returned future completes with an error message when the store has failed permanently.
+struct OpenStore {
+    store: Arc<dyn Store>,
+    /// Completes with an error message when the store has failed permanently.
+    failure: BoxFuture<'static, String>,
+    /// Only set for a database.
+    logins: Option<Logins>,
+}
+
+impl OpenStore {
+    fn of_journal(store: JournalStore, logins: Option<Logins>) -> Self {
+        Self {
+            failure: Box::pin(store.failed()),
+            store: Arc::new(store),
+            logins,
+        }
+    }
+}
+
 async fn open_store(
     args: &ServeArgs,
     credentials: SharedCredentials,
     address: String,
     ids: &IdSource,
     shards: ShardCount,
-) -> anyhow::Result<(Arc<dyn Store>, BoxFuture<'static, String>)> {
+) -> anyhow::Result<OpenStore> {
     match &args.store {
         StoreUrl::Memory => {
             tracing::warn!(
@@ -510,23 +545,24 @@ async fn open_store(
                  running"
             );
             let store = MemoryStore::new(ids.draw_id(), shards, unix_seconds());
-            Ok((Arc::new(store), Box::pin(std::future::pending())))
+            Ok(OpenStore {
+                store: Arc::new(store),
+                failure: Box::pin(std::future::pending()),
+                logins: None,
+            })
         }
         StoreUrl::File(dir) => {
             let unsynced_lease_max = (args.sync == SyncMode::Background).then_some(args.unsynced_lease_max);
-            let store = file::open_with(dir, shards, unsynced_lease_max, Clock::new(), ids).await?;
-            let failed = Box::pin(store.failed());
-            Ok((Arc::new(store), failed))
+            let store = file::open(dir, shards, unsynced_lease_max, Clock::new(), ids).await?;
+            Ok(OpenStore::of_journal(store, None))
         }
         StoreUrl::Postgres(url) => {
-            let store = postgres::open_with(url, credentials, address, shards, Clock::new(), ids).await?;
-            let failed = Box::pin(store.failed());
-            Ok((Arc::new(store), failed))
+            let (store, logins) = postgres::open(url, credentials, address, shards, Clock::new(), ids).await?;
+            Ok(OpenStore::of_journal(store, Some(logins)))
         }
         StoreUrl::Etcd(url) => {
-            let store = etcd::open_with(url, credentials, address, shards, Clock::new(), ids).await?;
-            let failed = Box::pin(store.failed());
-            Ok((Arc::new(store), failed))
+            let (store, logins) = etcd::open(url, credentials, address, shards, Clock::new(), ids).await?;
+            Ok(OpenStore::of_journal(store, Some(logins)))
         }
     }
 }

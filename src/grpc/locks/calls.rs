@@ -90,7 +90,7 @@ pub(in crate::grpc) fn check_partition(
     key: &str,
     is_exempt: impl FnOnce(&str, &Assignment, &PrefixOwner) -> bool,
 ) -> Result<(), ApiError> {
-    let Some(partition) = service.store().partition() else {
+    let Some(partition) = service.store().info().partition() else {
         return Ok(());
     };
     let own = partition.name();

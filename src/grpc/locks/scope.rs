@@ -20,7 +20,7 @@ pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::
 
 /// Like [`of_prefix`], for several prefixes.
 pub(in crate::grpc) fn of_prefixes(service: &Service, prefixes: &PrefixSet) -> Option<v1::PartitionScope> {
-    let partition = service.store().partition()?;
+    let partition = service.store().info().partition()?;
     let assignment = &partition.known().assignment;
     let scopes = prefixes.scopes();
     let mut others: BTreeSet<&str> = scopes
@@ -37,7 +37,7 @@ pub(in crate::grpc) fn of_prefixes(service: &Service, prefixes: &PrefixSet) -> O
 
 /// Like [`of_prefix`], for a single key that is known to belong to this partition.
 pub(in crate::grpc) fn of_own_key(service: &Service) -> Option<v1::PartitionScope> {
-    service.store().partition().map(|partition| v1::PartitionScope {
+    service.store().info().partition().map(|partition| v1::PartitionScope {
         partition: partition.name().to_owned(),
         other_partitions: Vec::new(),
     })
@@ -64,7 +64,7 @@ impl WatchedScope {
 
     /// Returns the scope on the first call, and afterwards only when it has changed.
     pub(super) fn take_change(&mut self) -> Option<v1::PartitionScope> {
-        let known = self.service.store().partition()?.known();
+        let known = self.service.store().info().partition()?.known();
         if self
             .checked
             .as_ref()

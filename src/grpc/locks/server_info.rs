@@ -24,8 +24,8 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         active_for: service.active_for().map(responses::proto_duration),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         store_id: service.store_id().to_vec(),
-        store: store.name().to_owned(),
-        durability: store.durability().to_owned(),
+        store: store.info().name.to_owned(),
+        durability: store.status().durability.to_owned(),
         shards: service.shards().get(),
         uptime: Some(responses::proto_duration(uptime)),
         limits: limits(&service.limits()),
@@ -35,6 +35,7 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         knows_reservations: true,
         boot_id: service.boot_id().to_vec(),
         partition: store
+            .info()
             .partition()
             .map(|partition| partition.name().to_owned())
             .unwrap_or_default(),

@@ -205,7 +205,7 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
         calls_max: u32::try_from(limits.page_max).unwrap_or(u32::MAX),
         ack_patience: None,
         supports_if_granted: true,
-        store: service.store().name().to_owned(),
+        store: service.store().info().name.to_owned(),
     }
 }
 

@@ -95,8 +95,11 @@ impl AdminApi {
     /// Copies the store into memory, and returns the stream that sends this copy. Waits while another backup is in
     /// progress.
     async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, ApiError> {
-        if !self.service.store().is_persistent() {
-            let text = format!("the {} store does not support backups", self.service.store().name());
+        if !self.service.store().info().is_persistent {
+            let text = format!(
+                "the {} store does not support backups",
+                self.service.store().info().name
+            );
             return Err(ApiError::new(ErrorReason::Unimplemented, text).into());
         }
         self.service.require_active()?;
@@ -128,7 +131,7 @@ impl AdminApi {
             .start(request, "Drain", json!({ "by": *by, "reason": *reason }))?;
         self.service.drain().await;
         let response = v1::DrainResponse {
-            kept: self.service.store().is_persistent(),
+            kept: self.service.store().info().is_persistent,
             pid: std::process::id(),
             pid_space: crate::pid_space().unwrap_or_default(),
         };

@@ -47,10 +47,11 @@ impl OperatorApi {
         v1::GetServerSummaryResponse {
             name: service.config().name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            store: service.store().name().to_owned(),
+            store: service.store().info().name.to_owned(),
             is_active: !matches!(service.role(), Some(Role::Standby { .. })),
             partition: service
                 .store()
+                .info()
                 .partition()
                 .map(|partition| partition.name().to_owned())
                 .unwrap_or_default(),

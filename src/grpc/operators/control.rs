@@ -18,7 +18,7 @@ use crate::grpc::convert::admin_requests::operator_text;
 use crate::grpc::convert::responses::{self, jobs, list_bytes};
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_partition};
-use crate::status::{ApiError, ErrorReason};
+use crate::status::ApiError;
 
 /// Bound: freezes or pools on a page.
 const PAGE_MAX: usize = 100;
@@ -48,14 +48,6 @@ impl OperatorApi {
         check_partition(service, &scope.prefix, |own, assignment, _| {
             assignment.owners(scope).any(|(_, owner)| owner.partition == own)
         })?;
-        if !service.store().keeps_definitions() {
-            let store = service.store().name();
-            let text = format!(
-                "the {store} store cannot persist freezes, pools, promotions or runs; use a server with a different \
-                 store"
-            );
-            return Err(ApiError::new(ErrorReason::Unimplemented, text).into());
-        }
         Ok(Notice::new(by, reason))
     }
 

@@ -103,17 +103,17 @@ impl Context {
         ids: IdSource,
         observer: Arc<dyn Observer>,
     ) -> Self {
-        let is_shared = store.role().is_some();
+        let is_shared = store.info().role().is_some();
         // A server with a shared store starts as a standby.
         let active_since = if is_shared { None } else { Some(clock.now()) };
-        let pause = store.lost_lease_max().map(|bound| Pause {
+        let pause = store.info().lost_lease_max.map(|bound| Pause {
             bound,
             end: clock.now().after(bound),
         });
 
         Self {
             is_shared,
-            unsynced_lease_max: store.unsynced_lease_max(),
+            unsynced_lease_max: store.info().unsynced_lease_max,
             pause: Mutex::new(pause),
             active_since: Mutex::new(active_since),
             monitored_jobs: MonitoredJobs::new(&config, &*store),
@@ -146,7 +146,7 @@ impl Context {
     pub(in crate::service) fn standby_error(&self, active_address: Arc<str>) -> ApiError {
         ApiError::NotActive {
             active_address,
-            full_reason: self.store.condition().full_reason,
+            full_reason: self.store.status().full_reason,
         }
     }
 
@@ -183,7 +183,7 @@ impl Context {
     /// Returns the state of a monitored job, or `None` if the key is not monitored or its runs are in another
     /// partition.
     pub(in crate::service) fn monitored_job(&self, rules: &Rules, key: &str) -> Option<MonitoredJob> {
-        if let Some(partition) = self.store.partition() {
+        if let Some(partition) = self.store.info().partition() {
             let assignment = &partition.known().assignment;
             if !assignment.owns(partition.name(), key) || assignment.lacks_runs(partition.name(), key) {
                 return None;
@@ -195,7 +195,7 @@ impl Context {
     /// Adjusts the availability that the state machine reports for a key. A free key becomes `Moving` if it belongs to
     /// another partition or is being moved, because new requests would be rejected.
     pub(in crate::service) fn availability(&self, key: &str, by_rules: Availability) -> Availability {
-        let Some(partition) = self.store.partition() else {
+        let Some(partition) = self.store.info().partition() else {
             return by_rules;
         };
         let known = partition.known();

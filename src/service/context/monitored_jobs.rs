@@ -55,7 +55,10 @@ impl MonitoredJobs {
             by_key.insert(key.as_str().into(), job);
         }
 
-        store.set_monitored_jobs(by_key.iter().map(|(key, job)| (key.to_string(), job.added)).collect());
+        store
+            .info()
+            .settings
+            .set_monitored_jobs(by_key.iter().map(|(key, job)| (key.to_string(), job.added)).collect());
     }
 
     pub(in crate::service) fn keys(&self) -> Vec<Arc<str>> {
@@ -68,7 +71,7 @@ impl MonitoredJobs {
         let failure = rules.failures_of(key).next_back();
 
         // The store persists when the job was first listed, so that restarts cannot hide a job that never runs.
-        let listed_at = store.monitored_since(key).unwrap_or(listed.added);
+        let listed_at = store.info().settings.monitored_since(key).unwrap_or(listed.added);
         let since = listed.seen_success.unwrap_or(listed_at);
         let due = since.saturating_add(listed.success_within.as_secs());
 

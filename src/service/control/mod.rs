@@ -154,7 +154,7 @@ impl Service {
             );
             return Err(ApiError::new(ErrorReason::TooManyDefinitions, message));
         }
-        if self.store().is_full() {
+        if self.store().status().is_full {
             return Err(ApiError::StoreFull);
         }
         Ok(())

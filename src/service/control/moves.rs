@@ -34,7 +34,7 @@ impl Service {
     ) -> Result<T, ApiError> {
         let _guard = self.shards.context.definitions.lock().await;
         self.require_active()?;
-        if let Some(partition) = self.store().partition() {
+        if let Some(partition) = self.store().info().partition() {
             let announced = announce_definitions(partition).await;
             announced.map_err(|_| ApiError::StoreUnavailable)?;
         }
@@ -51,7 +51,7 @@ impl Service {
         scope: &Scope,
         change: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return change.await;
         };
 
@@ -79,7 +79,7 @@ impl Service {
     /// Fails if the scope includes keys that have moved to this partition, but whose definitions have not been copied
     /// yet.
     pub(super) fn check_definitions_present(&self, scope: &Scope) -> Result<(), ApiError> {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return Ok(());
         };
         let assignment = &partition.known().assignment;
@@ -93,7 +93,7 @@ impl Service {
 
     /// Returns false if all keys of the scope belong to other partitions.
     pub(super) fn owns_any(&self, scope: &Scope) -> bool {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return true;
         };
         let assignment = &partition.known().assignment;
@@ -105,7 +105,7 @@ impl Service {
     /// Background task that copies and deletes definitions whenever the assignment changes, which includes every
     /// takeover.
     pub(in crate::service) async fn follow_definitions(self) {
-        let Some(partition) = self.store().partition() else {
+        let Some(partition) = self.store().info().partition() else {
             return;
         };
 

@@ -9,6 +9,7 @@ use ticketlock_core::types::LockSpec;
 
 use super::state::{Rules, Shard, ShardState};
 use crate::status::{ApiError, ErrorReason};
+use crate::store::StoreLoad;
 use crate::store::journal::Partition;
 use crate::system::clock::unix_seconds;
 
@@ -68,18 +69,19 @@ impl Shard {
         }
 
         let spec = &*request.spec;
-        let partition = store.partition();
+        let partition = store.info().partition();
+        let load = store.load(open.queue.output.changes.len());
         let rejection = if let Some(partition) = partition
             && !prepare_key(partition, spec, job, &mut open.rules)
         {
             ApiError::PrefixMoving
-        } else if store.is_full() {
+        } else if load == StoreLoad::Full {
             ApiError::StoreFull
         } else if tickets >= limits.tickets_per_address_max {
             ApiError::limit(ErrorReason::TooManyLocks, limits.tickets_per_address_max)
         } else if open.queue.steps.len() >= limits.held_per_shard_max {
             ApiError::limit(ErrorReason::ShardBusy, limits.held_per_shard_max)
-        } else if store.is_overloaded(open.queue.output.changes.len()) {
+        } else if load == StoreLoad::Overloaded {
             ApiError::StoreOverloaded
         } else {
             return Ok(());

@@ -13,7 +13,7 @@ use ticketlock_core::types::Time;
 use super::commit_queue::{CommitContent, highest_mark};
 use super::state::{CommitResult, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::status::ApiError;
-use crate::store::{CommitCallback, StoreError, WakeFn};
+use crate::store::{Commit, CommitCallback, StoreError, WakeFn};
 use crate::sync::MutexGuard;
 
 impl Shard {
@@ -52,8 +52,8 @@ impl Shard {
                 Err(error) => self.fail(state, &ShardFailure::Store(error)),
             }
             self.release_steps(state, steps);
-        } else if (!queue.is_committing() || store.keeps_commit_order())
-            && let Some(content) = queue.begin_commit(state.last_commit + 1, store.limits(), self.context.clock)
+        } else if (!queue.is_committing() || store.info().keeps_commit_order)
+            && let Some(content) = queue.begin_commit(state.last_commit + 1, store.info().limits, self.context.clock)
         {
             state.last_commit += 1;
             self.start_commit(state.last_commit, epoch, content);
@@ -72,14 +72,14 @@ impl Shard {
         let shard = Arc::clone(self);
         // If the store panics, dropping the callback reports an unknown outcome.
         let callback = CommitCallback::with_wake(move |result| shard.add_result(number, result));
-        let call = || {
-            let store = &self.context.store;
-            if self.context.unsynced_lease_max.is_some() && !needs_sync {
-                store.commit_unsynced(self.number, epoch, changes, extras, callback);
-            } else {
-                store.commit_with_extras(self.number, epoch, changes, extras, callback);
-            }
+        let commit = Commit {
+            shard: self.number,
+            epoch,
+            changes,
+            extras,
+            needs_sync: needs_sync || self.context.unsynced_lease_max.is_none(),
         };
+        let call = || self.context.store.commit(commit, callback);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(call)) {
             self.context.observer.panicked(self.number, &panic_message(&*panic));
         }

@@ -75,7 +75,7 @@ pub(super) struct CommitQueue {
     /// The number of steps that need an fsync and are not part of a commit yet.
     pub(super) waiting_syncs: usize,
     /// The in-flight commits, oldest first. Together they cover a prefix of `steps`.
-    commits: VecDeque<Commit>,
+    commits: VecDeque<InFlightCommit>,
     /// The total size of `commits`.
     in_progress: CommitSize,
 }
@@ -87,7 +87,7 @@ pub(super) struct CommitSize {
     bytes: usize,
 }
 
-pub(super) struct Commit {
+pub(super) struct InFlightCommit {
     number: u64,
     pub(super) size: CommitSize,
     /// The result of [`highest_mark`] for its changes.
@@ -146,7 +146,7 @@ impl CommitQueue {
         }
 
         let (changes, extras) = self.output.take_changes(size.changes);
-        self.commits.push_back(Commit {
+        self.commits.push_back(InFlightCommit {
             number,
             size,
             mark: highest_mark(&changes),
@@ -161,7 +161,7 @@ impl CommitQueue {
     }
 
     /// Removes and returns the oldest commit if it is durable, meaning that its number is at most `durable`.
-    pub(super) fn end_commit(&mut self, durable: u64) -> Option<Commit> {
+    pub(super) fn end_commit(&mut self, durable: u64) -> Option<InFlightCommit> {
         let oldest = self.commits.front()?;
         if oldest.number > durable {
             return None;

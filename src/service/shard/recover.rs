@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::record::TicketExtras;
 use ticketlock_core::types::{LockSpec, StreamId, Time};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
@@ -40,7 +39,7 @@ impl Shard {
     }
 
     async fn acquire_and_open(self: &Arc<Self>) -> Result<(), StoreError> {
-        let acquired = self.context.store.acquire_shard(self.number).await?;
+        let acquired = self.context.store.acquire(self.number).await?;
         self.open(acquired)
     }
 
@@ -62,7 +61,7 @@ impl Shard {
             if let ShardPhase::Recovering { error: reply, .. } = &mut state.phase {
                 // On a standby, the next attempt blocks until this server becomes active. Until then, redirect clients
                 // to the active server.
-                *reply = match self.context.store.role().map(|role| role.borrow().clone()) {
+                *reply = match self.context.store.info().role().map(|role| role.borrow().clone()) {
                     Some(Role::Standby { active_address }) => self.context.standby_error(active_address),
                     _ => ApiError::from(&error),
                 };
@@ -109,16 +108,14 @@ impl Shard {
             StoreError::Unknown(format!("panic during shard recovery: {message}"))
         })?;
 
-        for (ticket, age) in self.context.store.take_ages(self.number) {
+        for (ticket, age) in acquired.ages {
             rules.set_age(ticket, age);
         }
         let shards = self.context.config.shards.get() as usize;
         let mut run_limits = self.context.config.runs.for_one_of(shards);
         run_limits.has_identities = self.context.config.access.is_some();
         rules.set_run_limits(run_limits);
-        let earlier = std::mem::take(&mut state.earlier_extras);
-        let extras = self.context.store.take_extras(self.number).unwrap_or(earlier);
-        rules.restore_extras(extras, unix_time());
+        rules.restore_extras(acquired.extras, unix_time());
         rules.restore_manual_ends(time_left_by_wall_clock);
 
         self.prepare_for_lost_steps(&mut rules);
@@ -180,11 +177,11 @@ impl Shard {
         if let Some(pause) = after_crash {
             rules.pause_after_loss(pause.bound, pause.end);
         }
-        if let Some(left) = self.context.store.pause_after_rollback() {
+        if let Some(stored) = self.context.store.pause() {
             // A restored file store can also crash, and must then wait for the later of both ends.
-            let end = self.context.clock.now().after(left);
+            let end = self.context.clock.now().after(stored.left);
             let end = after_crash.map_or(end, |pause| pause.end.max(end));
-            if self.context.store.is_restore_pause() {
+            if stored.is_after_restore {
                 rules.pause_after_restore(end);
             } else {
                 rules.pause_after_rollback(end);
@@ -269,12 +266,6 @@ impl Shard {
             return;
         };
         state.failures = state.failures.saturating_add(1);
-
-        for pending in open.rules.pending_revokes() {
-            let mut extras = TicketExtras::default();
-            extras.revoke = Some(pending.revoke.clone());
-            state.earlier_extras.tickets.push((pending.ticket, extras));
-        }
 
         for watcher in state.watchers.iter() {
             watcher.shard_closed(self.number);

@@ -4,7 +4,6 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use ticketlock_core::record::ShardExtras;
 use ticketlock_core::types::{StreamId, Time};
 
 use super::commit_queue::CommitQueue;
@@ -55,9 +54,6 @@ pub(super) struct ShardState {
     pub(super) seen: HighestSeen,
     /// True during a shutdown with a persistent store. Tickets are then kept when their streams end.
     pub(super) keeps_tickets: bool,
-    /// The revokes that were pending when the shard failed. Recovery restores them from here if the store does not
-    /// persist extras.
-    pub(super) earlier_extras: ShardExtras,
 }
 
 /// The highest epoch that this server has received from the store, and the highest mark that it has committed.
@@ -122,7 +118,6 @@ impl Shard {
             failures: 0,
             seen: HighestSeen::default(),
             keeps_tickets: false,
-            earlier_extras: ShardExtras::default(),
         };
         Self {
             number,

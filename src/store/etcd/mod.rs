@@ -25,12 +25,12 @@ use ticketlock_etcd::{
 use ticketlock_input::credentials::Credentials;
 use ticketlock_input::lookup::KnownStore;
 
-use crate::store::SharedCredentials;
 use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
     Journals, StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
+use crate::store::{Logins, SharedCredentials};
 use crate::sync::{Handle, Mutex};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -55,27 +55,15 @@ const PART_BYTES_MAX: usize = 1024 * 1024;
 const READ_COUNT: i64 = 16;
 
 /// Opens the journal in an etcd cluster, creating it if necessary. `address` is the address at which clients reach this
-/// server.
+/// server. A caller that retries passes the same `credentials` to each attempt, so that they are loaded only once.
 pub async fn open(
-    url: &str,
-    address: String,
-    shards: ShardCount,
-    clock: Clock,
-    ids: &IdSource,
-) -> Result<JournalStore, DriverError> {
-    open_with(url, SharedCredentials::default(), address, shards, clock, ids).await
-}
-
-/// Like [`open`], but lets a caller that retries share `credentials` among its attempts.
-#[doc(hidden)]
-pub async fn open_with(
     url: &str,
     credentials: SharedCredentials,
     address: String,
     shards: ShardCount,
     clock: Clock,
     ids: &IdSource,
-) -> Result<JournalStore, DriverError> {
+) -> Result<(JournalStore, Logins), DriverError> {
     let driver = EtcdDriver::of(url, &credentials, None, None)?;
     let durability = driver.check_cluster().await?;
     let database = Database(EtcdJournals::new(url, credentials, &driver));
@@ -94,9 +82,9 @@ pub async fn open_with(
     let properties = ("etcd", durability);
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     let Database(prefixes) = database;
-    store.login_probe = Some(prefixes.login_probe()?);
-    store.credential_check = Some(prefixes.into_credential_check()?);
-    Ok(store)
+    let probe = prefixes.login_probe()?;
+    let logins = Logins::new(&mut store, prefixes.into_credential_check()?, probe);
+    Ok((store, logins))
 }
 
 /// Returns the journals at `url`, for restores and for the partition assignment.

@@ -51,7 +51,6 @@ fn has_content(path: &Path) -> bool {
 
 /// A conversion of a version 0.1 directory. It holds the directory's lock, so no server can use the directory until
 /// this value is dropped.
-#[non_exhaustive]
 pub struct Conversion {
     directory: Directory,
     old_database: PathBuf,

@@ -42,13 +42,9 @@ pub fn check(dir: &Path) -> Result<(), OpenError> {
 }
 
 /// Opens the store in `dir`, creating it if necessary.
-pub async fn open(dir: &Path, shards: ShardCount, clock: Clock, ids: &IdSource) -> Result<JournalStore, OpenError> {
-    open_with(dir, shards, None, clock, ids).await
-}
-
-/// Like [`open`], but grants leases of up to `unsynced_lease_max` without waiting for fsync.
-#[doc(hidden)]
-pub async fn open_with(
+///
+/// If `unsynced_lease_max` is set, leases of up to that length are granted without waiting for fsync.
+pub async fn open(
     dir: &Path,
     shards: ShardCount,
     unsynced_lease_max: Option<Duration>,
@@ -73,7 +69,7 @@ pub async fn open_with(
         unix_seconds,
         has_thread: true,
     };
-    let store = JournalStore::start(driver, options, clock, ids.clone()).await;
+    let store = JournalStore::start(None, driver, options, clock, ids.clone()).await;
     let store = store.map_err(|error| open_error(dir, error))?;
 
     let recorded = store.identity().shards;

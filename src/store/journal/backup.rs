@@ -16,7 +16,6 @@ use crate::system::clock::unix_time;
 use crate::system::random::IdSource;
 
 /// A parsed and validated backup.
-#[doc(hidden)]
 pub struct Backup<'a> {
     /// The partition that was backed up, or an empty string for an unpartitioned store. `None` if the backup does not
     /// record its partition.

@@ -7,13 +7,14 @@ use super::record_format::Unreadable;
 use crate::store::maintenance::Maintenance;
 
 /// Stores the entries of a journal. An entry can only be appended directly after the newest one.
+///
+/// A driver for a shared database must pass `check_driver` in `tests/support/src/driver_contract.rs`.
 pub trait JournalDriver: Send + Sync + 'static {
     /// Returns the header of the newest entry. The result may be stale, because it only determines how long a standby
     /// waits.
     fn newest(&self) -> impl Future<Output = Result<EntryHeader, DriverError>> + Send;
 
     /// Like [`newest`](Self::newest), but also returns the digest of the writer's access file, if the entry has one.
-    #[doc(hidden)]
     fn newest_with_access(&self) -> impl Future<Output = Result<(EntryHeader, Option<u64>), DriverError>> + Send {
         async { Ok((self.newest().await?, None)) }
     }
@@ -26,7 +27,6 @@ pub trait JournalDriver: Send + Sync + 'static {
 
     /// True if a new connection may have to wait for slow DNS resolution. A driver cannot fall back to cached addresses
     /// until it has seen its store ID.
-    #[doc(hidden)]
     fn may_await_lookup(&self) -> bool {
         false
     }
@@ -38,14 +38,12 @@ pub trait JournalDriver: Send + Sync + 'static {
 
     /// Returns the longest lease that may be granted without waiting for fsync, or `None` if the driver fsyncs every
     /// entry.
-    #[doc(hidden)]
     fn unsynced_lease_max(&self) -> Option<Duration> {
         None
     }
 
     /// Like [`append`](Self::append), but need not wait for fsync. Until the next `append`, a power loss may drop this
     /// entry together with all later ones.
-    #[doc(hidden)]
     fn append_unsynced(
         &self,
         id: EntryId,
@@ -57,25 +55,21 @@ pub trait JournalDriver: Send + Sync + 'static {
 
     /// Starts a background fsync of all entries written so far. Returns false if the caller must make them durable with
     /// [`append`](Self::append) instead, for example because the previous call's fsync has not succeeded yet.
-    #[doc(hidden)]
     fn sync_in_background(&self) -> bool {
         false
     }
 
     /// If acknowledged entries may have been lost before the journal was opened, returns the longest lease that they
     /// can contain.
-    #[doc(hidden)]
     fn lost_lease_max(&self) -> Option<Duration> {
         None
     }
 
     /// Clears the possible data loss that `lost_lease_max` reports. The next [`append`](Self::append) persists this; a
     /// restart before then reports the loss again.
-    #[doc(hidden)]
     fn end_doubt(&self) {}
 
     /// Called on a clean shutdown, after the last entry has been written with [`append`](Self::append).
-    #[doc(hidden)]
     fn finish(&self) {}
 
     /// Returns a page of entries in order, starting at entry number `from`. The page must not be empty if such entries
@@ -108,13 +102,11 @@ pub trait JournalDriver: Send + Sync + 'static {
     }
 
     /// Returns the message that explains [`DriverError::Full`] to operators of this store.
-    #[doc(hidden)]
     fn full_reason(&self) -> &'static str {
         "the store is out of disk space"
     }
 
     /// Returns the results of the driver's background tasks, such as trimming.
-    #[doc(hidden)]
     fn maintenance(&self) -> Maintenance {
         Maintenance::default()
     }

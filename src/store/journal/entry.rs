@@ -209,8 +209,8 @@ impl EntryHeader {
         header.store_id.try_into().ok()
     }
 
-    /// Like [`encode_with`](Self::encode_with), for an entry without a partition or optional fields.
-    pub(super) fn encode(&self, changes: &[u8], entry: &mut Vec<u8>) {
+    /// Replaces the contents of `entry` with an encoded entry that has no partition and no optional fields.
+    pub fn encode(&self, changes: &[u8], entry: &mut Vec<u8>) {
         self.encode_with("", WriterState::default(), changes, entry);
     }
 

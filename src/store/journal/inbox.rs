@@ -1,18 +1,16 @@
 //! The queue of requests from the shards to the journal writer, and the status that the writer publishes.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
-use ticketlock_core::record::ShardExtras;
-use ticketlock_core::types::{TicketId, Time};
+use ticketlock_core::types::Time;
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
 use super::encode::EncodedChanges;
 use super::entry::EntryHeader;
-use super::job_list::ListingTimes;
 use super::write_times::WriteTimes;
-use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, PastTicket, Role, StoreError};
+use crate::store::settings::StoredSettings;
+use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, Role, StoreError, StoredHistory};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
@@ -32,7 +30,7 @@ pub(super) enum WriterRequest {
         reply: oneshot::Sender<Result<AcquiredShard, StoreError>>,
     },
     Backup(oneshot::Sender<Vec<u8>>),
-    History(HistoryQuery, HistoryReply),
+    History(HistoryQuery, oneshot::Sender<StoredHistory>),
     /// Asks the writer for an entry, even if there are no changes. If the journal is not shared, the writer skips the
     /// entry unless it has another reason to write one.
     Heartbeat,
@@ -46,12 +44,6 @@ pub(super) enum WriterRequest {
         rollbacks: u64,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-}
-
-/// The reply channel of a history query. The variant selects what is queried: ended tickets, or the gap in the history.
-pub(super) enum HistoryReply {
-    Ends(oneshot::Sender<Vec<PastTicket>>),
-    Gap(oneshot::Sender<Option<u64>>),
 }
 
 impl WriterRequest {
@@ -81,17 +73,7 @@ pub(super) struct Inbox {
     pub(super) write_times: Mutex<WriteTimes>,
     /// True if this server last became active by taking over from a server with a different address.
     pub(super) is_take_over: Mutex<bool>,
-    /// The digest of this server's access file. `None` until the server reports it, and always `None` if the journal is
-    /// not shared.
-    pub(super) access_digest: Mutex<Option<u64>>,
-    /// The monitored jobs in this server's configuration. `None` until the server reports them.
-    pub(super) configured_jobs: Mutex<Option<ListingTimes>>,
-    /// The monitored jobs in the journal.
-    pub(super) stored_jobs: Mutex<ListingTimes>,
-    /// The ticket ages of each newly acquired shard, kept until the shard fetches them with `take_ages`.
-    pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
-    /// The extras of each newly acquired shard, kept until the shard fetches them with `take_extras`.
-    pub(super) extras: Mutex<BTreeMap<u32, ShardExtras>>,
+    pub(super) settings: Arc<StoredSettings>,
     /// True once the writer has exited.
     pub(super) ended: watch::Sender<bool>,
     /// True if there is no space for new locks.
@@ -141,11 +123,7 @@ impl Inbox {
             full_reason: Mutex::default(),
             write_times: Mutex::default(),
             is_take_over: Mutex::default(),
-            access_digest: Mutex::default(),
-            configured_jobs: Mutex::default(),
-            stored_jobs: Mutex::default(),
-            ages: Mutex::default(),
-            extras: Mutex::default(),
+            settings: Arc::default(),
             ended: watch::Sender::new(false),
             is_full: AtomicBool::new(false),
             backlog: AtomicUsize::new(0),

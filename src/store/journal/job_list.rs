@@ -1,14 +1,10 @@
 //! The journal record that stores when monitoring began for each monitored job. It does not belong to a shard.
 
-use std::collections::BTreeMap;
-
 use prost::Message;
 
 use super::messages::{WireJobList, WireJobListChange};
 use super::record_format::Unreadable;
-
-/// Maps each monitored job's key to the Unix time, in seconds, at which it was added to the list.
-pub(super) type ListingTimes = BTreeMap<String, u64>;
+use crate::store::settings::ListingTimes;
 
 #[derive(Debug, Default)]
 pub(super) struct JobList {

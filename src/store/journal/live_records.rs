@@ -19,7 +19,7 @@ use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
 use super::record_format::{TicketNotes, period_to_wire};
 use crate::store::shard_records::{Applied, RecordChange, RecordKey, RecordTag, ShardRecords};
-use crate::store::types::{HistoryQuery, PastTicket};
+use crate::store::types::{HistoryQuery, StoredHistory};
 
 /// Compaction starts when the journal exceeds twice the size of the live records by this many bytes.
 const GARBAGE_BYTES_MAX: u64 = 1024 * 1024;
@@ -339,23 +339,13 @@ impl LiveRecords {
     }
 
     /// Returns the most recently ended holds and waits that match `query`.
-    pub(super) fn history(&self, query: &HistoryQuery) -> Vec<PastTicket> {
-        let mut found = Vec::new();
-        for (shard, records) in (0..).zip(self.shards.iter()) {
-            if query.includes_shard(shard) {
-                found.extend(records.history(query));
-            }
-        }
-        query.merge(found)
-    }
-
-    /// Returns the Unix time up to which [`history`](Self::history) may be incomplete, or `None` if it is complete.
-    pub(super) fn history_gap(&self, query: &HistoryQuery) -> Option<u64> {
+    pub(super) fn history(&self, query: &HistoryQuery) -> StoredHistory {
         let selected = (0..)
             .zip(self.shards.iter())
             .filter(|(shard, _)| query.includes_shard(*shard));
-        let gaps = selected.filter_map(|(_, records)| records.history_gap());
-        gaps.chain(self.history_start).max()
+        let mut history = query.merge(selected.map(|(_, records)| records.history(query)));
+        history.gap = history.gap.max(self.history_start);
+        history
     }
 
     /// Returns how long each of a shard's tickets has been holding or waiting, as of the current entry.

@@ -25,7 +25,6 @@ mod commit_delay;
 mod counters;
 mod decode;
 mod driver;
-mod driver_checks;
 mod encode;
 mod entry;
 mod fork;
@@ -44,33 +43,27 @@ mod take_over;
 mod write_times;
 mod writer;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
+use ticketlock_core::record::Records;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::TicketId;
+use ticketlock_input::validity::Validity;
 
 use super::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
-    StoreUsage,
+    AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, Role, Store, StoreError, StoreInfo,
+    StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
-use crate::store::credentials::CredentialCheck;
-use crate::store::login_probe::LoginProbe;
 use crate::store::maintenance::Maintenance;
-use crate::store::types::StoreCondition;
 use crate::sync::thread::{self, JoinHandle};
-use crate::sync::{AtomicBool, Handle, Mutex, Ordering, block_on, oneshot, watch};
+use crate::sync::{AtomicBool, Handle, Mutex, Ordering, block_on, oneshot};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
 use encode::EncodedChanges;
-use inbox::{HistoryReply, Inbox, WriterRequest};
+use inbox::{Inbox, WriterRequest};
 use writer::JournalWriter;
 
 pub use backup::Backup;
 pub use driver::{DriverError, JournalDriver};
-pub use driver_checks::check_driver;
 pub use encode::fuzz_record;
 pub(in crate::store) use entry::UnsyncedMarker;
 pub(crate) use entry::backup_with_pause;
@@ -81,51 +74,39 @@ pub use partition_admin::{Database, Journals};
 pub use record_format::Unreadable;
 pub use writer::JournalOptions;
 
+const COMMIT_LIMITS: CommitLimits = CommitLimits {
+    changes_max: 4096,
+    bytes_max: 4 * 1024 * 1024,
+};
+
 /// A durable store on top of a [`JournalDriver`].
 pub struct JournalStore {
-    options: JournalOptions,
-    /// The durability description shown to operators. Initialized from `options`, and updated when the database gains
-    /// or loses replicas.
+    info: StoreInfo,
+    /// The durability description shown to operators. Updated when the database gains or loses replicas.
     pub(super) durability: Arc<Mutex<&'static str>>,
     /// Why this standby would be unable to write after a takeover. Only set for databases that need a separate check of
     /// write access (PostgreSQL).
     pub(super) write_obstacle: Arc<Mutex<Option<String>>>,
     /// Set for good once a transaction pooler has been detected in front of the database (PostgreSQL).
     pub(super) has_transaction_pooler: Arc<AtomicBool>,
-    maintenance: Maintenance,
+    /// The validity period of the client certificate for the database, which [`Logins`](super::Logins) updates.
+    pub(super) client_certificate: Arc<Mutex<Option<Validity>>>,
+    pub(super) maintenance: Maintenance,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     /// The same clock that the writer uses.
-    clock: Clock,
-    is_shared: bool,
-    unsynced_lease_max: Option<Duration>,
-    lost_lease_max: Option<Duration>,
-    partition: Option<Arc<Partition>>,
+    pub(super) clock: Clock,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-    /// `None` if the store is not a database.
-    pub(super) credential_check: Option<CredentialCheck>,
-    /// `None` if the store is not a database.
-    pub(super) login_probe: Option<LoginProbe>,
     writer: Option<JoinHandle<()>>,
 }
 
 impl JournalStore {
     /// Starts the journal writer. If the journal is shared with other servers, this server starts as a standby.
     /// Otherwise, the journal is loaded by the time this returns.
+    ///
+    /// If `assignment` is set, the journal only contains the keys of its partition. If that partition's name is empty,
+    /// the journal contains all keys, and a new journal is rejected if the database is partitioned.
     pub async fn start(
-        driver: impl JournalDriver,
-        options: JournalOptions,
-        clock: Clock,
-        ids: IdSource,
-    ) -> Result<Self, DriverError> {
-        Self::start_in(None, driver, options, clock, ids).await
-    }
-
-    /// Like [`start`](Self::start), but the journal only contains the keys of the partition given by `assignment`. If
-    /// the partition's name is empty, the journal contains all keys, and a new journal is rejected if the database is
-    /// partitioned.
-    #[doc(hidden)]
-    pub async fn start_in(
         assignment: Option<Arc<Partition>>,
         driver: impl JournalDriver,
         options: JournalOptions,
@@ -179,29 +160,33 @@ impl JournalStore {
         let ended = || DriverError::Failed("the journal writer panicked".to_owned());
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
 
-        let is_shared = driver.is_shared();
-        let unsynced_lease_max = driver.unsynced_lease_max();
-        let lost_lease_max = driver.lost_lease_max();
+        let info = StoreInfo {
+            id: identity.store_id,
+            name: options.name,
+            is_persistent: true,
+            limits: COMMIT_LIMITS,
+            keeps_commit_order: true,
+            unsynced_lease_max: driver.unsynced_lease_max(),
+            lost_lease_max: driver.lost_lease_max(),
+            role: driver.is_shared().then(|| inbox.role.subscribe()),
+            partition,
+            settings: Arc::clone(&inbox.settings),
+        };
         let maintenance = driver.maintenance();
         // Only the writer holds a strong reference to the driver, so that the driver is dropped when the writer exits
         // and the store can be reopened.
         let driver = Arc::downgrade(&driver);
         Ok(Self {
+            info,
             durability: Arc::new(Mutex::new(options.durability)),
             write_obstacle: Arc::default(),
             has_transaction_pooler: Arc::default(),
+            client_certificate: Arc::default(),
             maintenance,
-            options,
             identity,
             inbox,
             clock,
-            is_shared,
-            unsynced_lease_max,
-            lost_lease_max,
-            partition,
             free_bytes: Box::new(move || driver.upgrade()?.free_bytes()),
-            credential_check: None,
-            login_probe: None,
             writer,
         })
     }
@@ -220,11 +205,11 @@ impl JournalStore {
         let options = JournalOptions {
             name,
             durability,
-            address,
+            address: address.clone(),
             unix_seconds,
             has_thread: true,
         };
-        let store = Self::start_in(Some(Arc::new(partition)), driver, options, clock, ids.clone()).await?;
+        let store = Self::start(Some(Arc::new(partition)), driver, options, clock, ids.clone()).await?;
 
         let recorded = store.identity.shards;
         if recorded != shards {
@@ -234,11 +219,11 @@ impl JournalStore {
             )));
         }
 
-        if let Some(partition) = &store.partition
+        if let Some(partition) = &store.info.partition
             && !partition.was_lost
         {
             let is_active = false;
-            partition.add_server(&store.options.address, is_active).await?;
+            partition.add_server(&address, is_active).await?;
         }
         Ok(store)
     }
@@ -324,73 +309,32 @@ fn writer_ended() -> StoreError {
 }
 
 impl Store for JournalStore {
-    fn store_id(&self) -> [u8; 16] {
-        self.identity.store_id
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn name(&self) -> &'static str {
-        self.options.name
-    }
-
-    fn durability(&self) -> &'static str {
-        *self.durability.lock()
-    }
-
-    fn is_persistent(&self) -> bool {
-        true
-    }
-
-    fn limits(&self) -> CommitLimits {
-        CommitLimits {
-            changes_max: 4096,
-            bytes_max: 4 * 1024 * 1024,
-        }
-    }
-
-    fn is_full(&self) -> bool {
-        self.inbox.is_full()
-    }
-
-    fn is_overloaded(&self, unsent: usize) -> bool {
-        self.inbox.is_overloaded(unsent)
-    }
-
-    fn usage(&self) -> StoreUsage {
-        StoreUsage {
-            free_bytes: (self.free_bytes)(),
-            used_bytes: self.inbox.used_bytes.load(Ordering::Relaxed),
-            repeated_writes: self.inbox.repeated_writes.load(Ordering::Relaxed),
-        }
-    }
-
-    fn role(&self) -> Option<watch::Receiver<Role>> {
-        self.is_shared.then(|| self.inbox.role.subscribe())
-    }
-
-    fn partition(&self) -> Option<&Partition> {
-        self.partition.as_deref()
-    }
-
-    fn problem(&self) -> Option<String> {
-        let problem = self.inbox.problem.lock().clone();
-        let full_reason = *self.inbox.full_reason.lock();
-        problem.or(full_reason.map(str::to_owned))
-    }
-
-    fn condition(&self) -> StoreCondition {
+    fn status(&self) -> StoreStatus {
+        let inbox = &self.inbox;
+        // Release each mutex before taking the next.
+        let durability = *self.durability.lock();
+        let problem = inbox.problem.lock().clone();
+        let full_reason = *inbox.full_reason.lock();
         let write_obstacle = self.write_obstacle.lock().clone();
-        let is_take_over = *self.inbox.is_take_over.lock();
-        let full_reason = *self.inbox.full_reason.lock();
+        let is_take_over = *inbox.is_take_over.lock();
         let failing_tasks = self.maintenance.failing();
-        let client_certificate = self
-            .credential_check
-            .as_ref()
-            .and_then(CredentialCheck::client_certificate);
+        let client_certificate = *self.client_certificate.lock();
+
         let now = self.clock.now();
-        let times = self.inbox.write_times.lock();
-        StoreCondition {
+        let times = inbox.write_times.lock();
+        StoreStatus {
+            durability,
+            is_full: inbox.is_full(),
+            problem: problem.or(full_reason.map(str::to_owned)),
+            used_bytes: inbox.used_bytes.load(Ordering::Relaxed),
+            repeated_writes: inbox.repeated_writes.load(Ordering::Relaxed),
+            rollbacks: inbox.rollbacks.load(Ordering::Relaxed),
             hanging_write: times.hanging(now),
-            slow_write: times.slow(now, self.is_shared),
+            slow_write: times.slow(now, self.info.role.is_some()),
             write_obstacle,
             is_take_over,
             full_reason,
@@ -400,158 +344,47 @@ impl Store for JournalStore {
         }
     }
 
-    fn set_access_digest(&self, digest: u64) {
-        if self.is_shared {
-            *self.inbox.access_digest.lock() = Some(digest);
+    fn free_bytes(&self) -> Option<u64> {
+        (self.free_bytes)()
+    }
+
+    fn load(&self, unsent: usize) -> StoreLoad {
+        if self.inbox.is_full() {
+            StoreLoad::Full
+        } else if self.inbox.is_overloaded(unsent) {
+            StoreLoad::Overloaded
+        } else {
+            StoreLoad::Normal
         }
     }
 
-    fn reload_credentials(&self) -> BoxFuture<'_, Result<(), String>> {
-        match &self.credential_check {
-            Some(check) => Box::pin(check.run(self.clock)),
-            None => Box::pin(std::future::ready(Ok(()))),
-        }
+    fn acquire(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
+        let (reply, acquired) = oneshot::channel();
+        self.inbox.push(WriterRequest::Acquire { shard, reply });
+        Box::pin(async move { acquired.await.unwrap_or_else(|_| Err(writer_ended())) })
     }
 
-    fn probe_login(&self) -> BoxFuture<'_, ()> {
-        let is_active = *self.inbox.role.borrow() == Role::Active;
-        match &self.login_probe {
-            Some(probe) => Box::pin(probe.run(is_active, &self.maintenance, self.clock)),
-            None => Box::pin(std::future::ready(())),
-        }
+    fn commit(&self, commit: Commit, callback: CommitCallback) {
+        self.inbox.push(WriterRequest::Commit {
+            shard: commit.shard,
+            epoch: commit.epoch,
+            changes: EncodedChanges::new(commit.shard, commit.changes, commit.extras),
+            needs_sync: commit.needs_sync,
+            callback,
+        });
     }
 
-    fn reset_login_backoff(&self) {
-        if let Some(check) = &self.credential_check {
-            check.reset_backoff();
-        }
-        if let Some(probe) = &self.login_probe {
-            probe.reset_backoff();
-        }
-    }
-
-    fn set_monitored_jobs(&self, listed_at: BTreeMap<String, u64>) {
-        *self.inbox.configured_jobs.lock() = Some(listed_at);
-    }
-
-    fn monitored_since(&self, key: &str) -> Option<u64> {
-        self.inbox.stored_jobs.lock().get(key).copied()
+    fn as_memory(&self) -> Option<&super::MemoryStore> {
+        None
     }
 
     fn heartbeat(&self) {
         self.inbox.push(WriterRequest::Heartbeat);
     }
 
-    fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
-        let (reply, acquired) = oneshot::channel();
-        self.inbox.push(WriterRequest::Acquire { shard, reply });
-        Box::pin(async move { acquired.await.unwrap_or_else(|_| Err(writer_ended())) })
-    }
-
-    fn take_ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
-        self.inbox.ages.lock().remove(&shard).unwrap_or_default()
-    }
-
-    fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        self.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
-    }
-
-    fn keeps_definitions(&self) -> bool {
-        true
-    }
-
-    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
-        Some(self.inbox.extras.lock().remove(&shard).unwrap_or_default())
-    }
-
-    fn commit_with_extras(
-        &self,
-        shard: u32,
-        epoch: u64,
-        changes: Vec<Change>,
-        extras: Vec<(usize, Extra)>,
-        callback: CommitCallback,
-    ) {
-        self.inbox.push(WriterRequest::Commit {
-            shard,
-            epoch,
-            changes: EncodedChanges::new(shard, changes, extras),
-            needs_sync: true,
-            callback,
-        });
-    }
-
-    fn unsynced_lease_max(&self) -> Option<Duration> {
-        self.unsynced_lease_max
-    }
-
-    fn commit_unsynced(
-        &self,
-        shard: u32,
-        epoch: u64,
-        changes: Vec<Change>,
-        extras: Vec<(usize, Extra)>,
-        callback: CommitCallback,
-    ) {
-        self.inbox.push(WriterRequest::Commit {
-            shard,
-            epoch,
-            changes: EncodedChanges::new(shard, changes, extras),
-            needs_sync: false,
-            callback,
-        });
-    }
-
-    fn lost_lease_max(&self) -> Option<Duration> {
-        self.lost_lease_max
-    }
-
-    fn rollbacks(&self) -> u64 {
-        self.inbox.rollbacks.load(Ordering::Relaxed)
-    }
-
-    fn pause_after_rollback(&self) -> Option<Duration> {
-        let end = (*self.inbox.pause_end.lock())?;
-        let is_active = !self.is_shared || *self.inbox.role.borrow() == Role::Active;
-        is_active.then(|| end.since(self.clock.now()))
-    }
-
-    fn is_restore_pause(&self) -> bool {
-        self.inbox.is_restore_pause.load(Ordering::SeqCst)
-    }
-
-    fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        let (reply, ended) = oneshot::channel();
-        let rollbacks = self.rollbacks();
-        self.inbox.push(WriterRequest::EndPause { rollbacks, reply });
-        Box::pin(async move { ended.await.unwrap_or_else(|_| Err(writer_ended())) })
-    }
-
-    fn end_doubt(&self) {
-        self.inbox.push(WriterRequest::EndDoubt);
-    }
-
-    fn keeps_commit_order(&self) -> bool {
-        true
-    }
-
-    fn close(&self) -> BoxFuture<'_, ()> {
-        self.inbox.close();
-        let mut ended = self.inbox.ended.subscribe();
-        // `wait_for` cannot fail, because the sender lives as long as this store.
-        Box::pin(async move { drop(ended.wait_for(|ended| *ended).await) })
-    }
-
-    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
-        let (reply, gap) = oneshot::channel();
-        self.inbox.push(WriterRequest::History(query, HistoryReply::Gap(reply)));
-        Box::pin(async move { gap.await.map_err(|_| writer_ended()) })
-    }
-
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<StoredHistory, StoreError>> {
         let (reply, history) = oneshot::channel();
-        self.inbox
-            .push(WriterRequest::History(query, HistoryReply::Ends(reply)));
+        self.inbox.push(WriterRequest::History(query, reply));
         Box::pin(async move { history.await.map_err(|_| writer_ended()) })
     }
 
@@ -561,6 +394,37 @@ impl Store for JournalStore {
         let aborted =
             "the backup was aborted because the server stepped down to standby, or its store failed or was closed";
         Box::pin(async move { backup.await.map_err(|_| StoreError::Unavailable(aborted.to_owned())) })
+    }
+
+    fn pause(&self) -> Option<StoredPause> {
+        let end = (*self.inbox.pause_end.lock())?;
+        let is_active = self
+            .info
+            .role
+            .as_ref()
+            .is_none_or(|role| *role.borrow() == Role::Active);
+        is_active.then(|| StoredPause {
+            left: end.since(self.clock.now()),
+            is_after_restore: self.inbox.is_restore_pause.load(Ordering::SeqCst),
+        })
+    }
+
+    fn end_pause(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        let (reply, ended) = oneshot::channel();
+        let rollbacks = self.inbox.rollbacks.load(Ordering::Relaxed);
+        self.inbox.push(WriterRequest::EndPause { rollbacks, reply });
+        Box::pin(async move { ended.await.unwrap_or_else(|_| Err(writer_ended())) })
+    }
+
+    fn end_doubt(&self) {
+        self.inbox.push(WriterRequest::EndDoubt);
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        self.inbox.close();
+        let mut ended = self.inbox.ended.subscribe();
+        // `wait_for` cannot fail, because the sender lives as long as this store.
+        Box::pin(async move { drop(ended.wait_for(|ended| *ended).await) })
     }
 }
 

@@ -26,7 +26,6 @@ use crate::system::random::IdSource;
 
 /// The pseudo partition name of the assignment's journal. Its entries carry this name so that no server mistakes them
 /// for its own journal.
-#[doc(hidden)]
 pub const ASSIGNMENT_MARK: &str = "(the assignment)";
 pub(super) const ASSIGNMENT_LOST: &str = "the partition assignment is missing, and creating one automatically could \
      assign a key to two partitions. Rebuild it with `ticketlock partitions --recreate PREFIX=PARTITION…`";
@@ -61,7 +60,6 @@ pub(super) trait OtherJournals: Send + Sync {
 
 /// One version of the assignment, which is stored as one journal entry.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct AssignmentVersion {
     pub assignment: Assignment,
     header: EntryHeader,

@@ -33,7 +33,6 @@ const TAKEOVER_TIME: Duration = Duration::from_millis(600);
 
 /// The journals in one database. Each is named after its partition, except for the assignment's journal, which is named
 /// [`ASSIGNMENT_MARK`].
-#[doc(hidden)]
 pub trait Journals: Clone + Send + Sync + 'static {
     type Driver: JournalDriver;
 
@@ -51,7 +50,6 @@ pub trait Journals: Clone + Send + Sync + 'static {
 }
 
 /// A database that can hold the journals of several partitions.
-#[doc(hidden)]
 pub struct Database<J>(pub J);
 
 impl<J: Journals> OtherJournals for Database<J> {

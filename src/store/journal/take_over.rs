@@ -159,7 +159,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     // Only a new entry proves that its writer is still running. An unchanged entry may have been
                     // written by this server before it restarted.
                     if unchanged.is_some_and(|(id, _)| id != newest.id) {
-                        let own_digest = *self.inbox.access_digest.lock();
+                        let own_digest = *self.inbox.settings.access_digest.lock();
                         access.update(own_digest, active_digest, &newest.address);
                         self.inbox.set_full_reason(None);
                         self.driver.maintenance().clear_for_standby();
@@ -284,7 +284,7 @@ impl<D: JournalDriver> JournalWriter<D> {
 
         let follows_another = !before.address.is_empty() && before.address != self.address;
         *self.inbox.is_take_over.lock() = self.driver.is_shared() && follows_another;
-        self.inbox.stored_jobs.lock().clone_from(&self.live.jobs.times);
+        self.inbox.settings.stored_jobs.lock().clone_from(&self.live.jobs.times);
 
         let has_reserve = self.driver.reserve_space();
         self.set_full(!has_reserve);

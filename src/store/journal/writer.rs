@@ -14,7 +14,7 @@ use super::commit_delay::CommitDelay;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId, WriterState};
 use super::fork::find_fork;
-use super::inbox::{HistoryReply, Inbox, WriterRequest};
+use super::inbox::{Inbox, WriterRequest};
 use super::live_records::LiveRecords;
 use super::partition::Partition;
 use super::rollback::{Rollbacks, log_holders};
@@ -432,10 +432,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     fn answer_history_queries(&self, requests: &mut Vec<WriterRequest>) {
         for request in requests.extract_if(.., |request| matches!(request, WriterRequest::History(..))) {
             if let WriterRequest::History(query, reply) = request {
-                match reply {
-                    HistoryReply::Ends(reply) => drop(reply.send(self.live.history(&query))),
-                    HistoryReply::Gap(reply) => drop(reply.send(self.live.history_gap(&query))),
-                }
+                drop(reply.send(self.live.history(&query)));
             }
         }
     }
@@ -457,11 +454,11 @@ impl<D: JournalDriver> JournalWriter<D> {
 
     /// Adds the list of monitored jobs to the current entry if the configured list differs from the stored one.
     fn add_job_list(&mut self, number: u64) {
-        if let Some(configured) = &*self.inbox.configured_jobs.lock()
+        if let Some(configured) = &*self.inbox.settings.configured_jobs.lock()
             && self.live.jobs.update(configured)
         {
             self.live.jobs.write(number, &mut self.changes);
-            self.inbox.stored_jobs.lock().clone_from(&self.live.jobs.times);
+            self.inbox.settings.stored_jobs.lock().clone_from(&self.live.jobs.times);
             self.needs_sync = true;
         }
     }
@@ -469,10 +466,11 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Encodes the header and the collected changes into `self.entry`, and records the entry's size.
     fn encode_entry(&mut self, header: &EntryHeader) {
         let partition = partition_name(self.partition.as_ref());
-        let access_digest = *self.inbox.access_digest.lock();
+        let access_digest = *self.inbox.settings.access_digest.lock();
         let pause_end = self.rollbacks.next_pause_end(header);
         let state = WriterState {
-            access_digest,
+            // Only a standby reads the digest.
+            access_digest: access_digest.filter(|_| self.driver.is_shared()),
             pause_end,
             is_restore_pause: pause_end.is_some() && self.inbox.is_restore_pause.load(Ordering::SeqCst),
         };
@@ -563,9 +561,12 @@ impl<D: JournalDriver> JournalWriter<D> {
 
                 *epoch = number.max(*epoch + 1);
                 records.periods = self.newest.periods.clone();
-                self.inbox.ages.lock().insert(shard, self.live.ages(shard));
-                self.inbox.extras.lock().insert(shard, self.live.extras(shard));
-                let acquired = AcquiredShard { epoch: *epoch, records };
+                let acquired = AcquiredShard {
+                    epoch: *epoch,
+                    records,
+                    extras: self.live.extras(shard),
+                    ages: self.live.ages(shard),
+                };
                 self.needs_sync = true;
                 replies.push(PendingReply::Acquire(reply, acquired));
             }

@@ -22,7 +22,7 @@ use crate::store::journal::{
     StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
-use crate::store::{Role, SharedCredentials, Store as _};
+use crate::store::{Logins, Role, SharedCredentials, Store as _};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -59,27 +59,15 @@ const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens the journal in a PostgreSQL database, or creates it there. `address` is the address at which clients reach
-/// this server.
+/// this server. A caller that retries passes the same `credentials` to each attempt, so that they are loaded only once.
 pub async fn open(
-    url: &str,
-    address: String,
-    shards: ShardCount,
-    clock: Clock,
-    ids: &IdSource,
-) -> Result<JournalStore, DriverError> {
-    open_with(url, SharedCredentials::default(), address, shards, clock, ids).await
-}
-
-/// Like [`open`], but for a caller that retries: all attempts share `credentials`, so they are loaded only once.
-#[doc(hidden)]
-pub async fn open_with(
     url: &str,
     credentials: SharedCredentials,
     address: String,
     shards: ShardCount,
     clock: Clock,
     ids: &IdSource,
-) -> Result<JournalStore, DriverError> {
+) -> Result<(JournalStore, Logins), DriverError> {
     let database = Database(Tables::new(url, credentials)?);
     let Database(tables) = &database;
     let new_driver = || tables.driver(tables.partition());
@@ -95,13 +83,14 @@ pub async fn open_with(
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     store.has_transaction_pooler = Arc::clone(&observer.has_transaction_pooler);
     Handle::current().spawn(observer.monitor(Arc::downgrade(&store.durability), store.fork_check(), clock));
-    store.credential_check = Some(new_driver()?.database.into_credential_check());
-    store.login_probe = Some(new_driver()?.database.into_login_probe());
-    if let Some(role) = store.role() {
+    if let Some(role) = store.info().role() {
         let obstacle = Arc::downgrade(&store.write_obstacle);
         Handle::current().spawn(new_driver()?.monitor_write_access(obstacle, role, clock));
     }
-    Ok(store)
+
+    let check = new_driver()?.database.into_credential_check();
+    let logins = Logins::new(&mut store, check, new_driver()?.database.into_login_probe());
+    Ok((store, logins))
 }
 
 /// Returns the journals at `url`, for restores and for the partition assignment.

@@ -15,7 +15,7 @@ use test_support::server::{TestServer, start_server_on};
 use test_support::wait::wait_until;
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::etcd;
+use ticketlock::store::{SharedCredentials, etcd};
 use ticketlock_client::{Client, LockInfo};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
@@ -186,8 +186,17 @@ impl Host {
             RunningServer::Released(ServerProcess::spawn(&mut serve))
         } else {
             let config = ServerConfig::default();
-            let store = etcd::open(&url, self.endpoint(), config.shards, Clock::new(), &IdSource::system()).await;
-            let store = FaultyStore::new(store.expect("a store"), faults.clone());
+            let opened = etcd::open(
+                &url,
+                SharedCredentials::default(),
+                self.endpoint(),
+                config.shards,
+                Clock::new(),
+                &IdSource::system(),
+            )
+            .await;
+            let (store, _) = opened.expect("a store");
+            let store = FaultyStore::new(store, faults.clone());
             let listener = TcpListener::bind(self.address).await.expect("the address is free");
             RunningServer::Present(start_server_on(listener, Arc::new(store), config).await)
         };

@@ -114,7 +114,7 @@ async fn the_pause_lasts_for_the_forgotten_lease_and_its_delay() {
     site.fail_over();
 
     check_pause(&site.service, Instant::now() + LEASE + 20 * SECOND).await;
-    assert_eq!(site.service.store().rollbacks(), 1);
+    assert_eq!(site.service.store().status().rollbacks, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,7 +153,7 @@ async fn a_forgotten_min_hold_causes_no_pause() {
         site.fail_over();
 
         check_pause(&site.service, Instant::now()).await;
-        assert_eq!(site.service.store().rollbacks(), 1);
+        assert_eq!(site.service.store().status().rollbacks, 1);
     }
 }
 
@@ -182,7 +182,7 @@ async fn paused_site() -> Site {
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_pause_is_stored_and_leaves_the_doubt() {
     let site = paused_site().await;
-    site.service.store().end_pause_after_rollback().await.expect("active");
+    site.service.store().end_pause().await.expect("active");
     let after_crash = TestJournal::new(true);
     after_crash.state().entries = site.journal.state().entries.clone();
 
@@ -196,7 +196,7 @@ async fn the_end_of_a_pause_is_stored_and_leaves_the_doubt() {
 async fn an_end_that_is_not_stored_has_no_effect() {
     let site = paused_site().await;
     site.journal.fail_next(AppendFault::Hanging);
-    assert!(site.service.store().end_pause_after_rollback().await.is_err());
+    assert!(site.service.store().end_pause().await.is_err());
 
     sleep(TAKE_OVER).await;
     assert!(site.service.ready().is_ok());
@@ -213,7 +213,7 @@ async fn a_returning_server_only_continues_a_pause_that_nobody_has_ended() {
         let other = start_active(&site.journal, 2).await;
         sleep(LEASE).await;
         if is_ended {
-            other.store().end_pause_after_rollback().await.expect("active");
+            other.store().end_pause().await.expect("active");
         }
         other.store().close().await;
 
@@ -226,7 +226,7 @@ async fn a_returning_server_only_continues_a_pause_that_nobody_has_ended() {
 #[tokio::test(start_paused = true)]
 async fn a_further_rollback_pauses_again_after_an_end() {
     let mut site = paused_site().await;
-    site.service.store().end_pause_after_rollback().await.expect("active");
+    site.service.store().end_pause().await.expect("active");
     check_pause(&site.service, Instant::now()).await;
     site.replicated_entries = site.journal.state().entries.len();
     take(&site.service, "k", LEASE).await.expect("free");
@@ -243,7 +243,7 @@ async fn a_rollback_that_changes_no_hold_is_only_reported() {
     site.fail_over();
 
     check_pause(&site.service, Instant::now()).await;
-    assert_eq!(site.service.store().rollbacks(), 1);
+    assert_eq!(site.service.store().status().rollbacks, 1);
     assert!(site.service.read_token("known", site.known).await.is_ok());
 }
 
@@ -289,7 +289,7 @@ async fn a_second_rollback_does_not_end_the_pause() {
     site.fail_over();
 
     check_pause(&site.service, end).await;
-    assert_eq!(site.service.store().rollbacks(), 2);
+    assert_eq!(site.service.store().status().rollbacks, 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -312,7 +312,7 @@ async fn a_standby_that_has_seen_the_lost_entries_pauses() {
     site.fail_over();
 
     check_pause(&standby, Instant::now() + 30 * SECOND).await;
-    assert_eq!(standby.store().rollbacks(), 1);
+    assert_eq!(standby.store().status().rollbacks, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -334,7 +334,7 @@ async fn a_server_replaces_one_that_does_not_know_of_the_rollback() {
     sleep(SECOND).await;
     assert!(site.service.ready().is_ok(), "it does not wait for silence");
     check_pause(&site.service, end).await;
-    assert_eq!(site.service.store().rollbacks(), 1);
+    assert_eq!(site.service.store().status().rollbacks, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -354,5 +354,5 @@ async fn outdated_reads_and_take_overs_are_no_rollbacks() {
     acquire(&other).await;
     sleep(TAKE_OVER).await;
     check_pause(&site.service, Instant::now()).await;
-    assert_eq!(site.service.store().rollbacks(), 0);
+    assert_eq!(site.service.store().status().rollbacks, 0);
 }

@@ -4,22 +4,20 @@
 //! the next commits or shard acquisitions fail. A failed commit can be refused, or its result can be unknown, whether
 //! it was written or not. Without faults, the store behaves like the wrapped one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use ticketlock::store::journal::Partition;
 use ticketlock::store::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, MemoryStore, PastTicket, Role, Store,
-    StoreCondition, StoreError, StoreUsage,
+    AcquiredShard, BoxFuture, Commit, CommitCallback, HistoryQuery, MemoryStore, Role, Store, StoreError, StoreInfo,
+    StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
-use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
-use ticketlock_core::types::TicketId;
+use ticketlock_core::record::{Extra, Records, ShardExtras};
 
 /// Wraps a store, and simulates the failures that are set by [`Faults`].
 pub struct FaultyStore<S> {
     inner: Arc<S>,
+    info: StoreInfo,
     faults: Faults,
 }
 
@@ -74,36 +72,18 @@ struct FaultPlan {
 impl<S: Store> FaultyStore<S> {
     #[must_use]
     pub fn new(inner: S, faults: Faults) -> Self {
+        let mut info = inner.info().clone();
+        info.name = "faulty";
+        {
+            let plan = faults.plan.lock();
+            info.keeps_commit_order = plan.keeps_commit_order;
+            info.role = plan.role.as_ref().map(watch::Sender::subscribe).or(info.role);
+        }
         Self {
             inner: Arc::new(inner),
+            info,
             faults,
         }
-    }
-
-    /// Lets `write` pass a commit to the wrapped store, as the faults allow.
-    fn commit_with_faults(
-        &self,
-        shard: u32,
-        mut extras: Extras,
-        callback: CommitCallback,
-        write: impl FnOnce(&S, Extras, CommitCallback) + Send + 'static,
-    ) {
-        if !extras.is_empty()
-            && let Some(is_dropped) = self.faults.plan.lock().drops_extra
-        {
-            extras.retain(|(_, extra)| !is_dropped(extra));
-        }
-
-        let inner = Arc::clone(&self.inner);
-        let commit = move |fault| match fault {
-            None => write(&inner, extras, callback),
-            Some(fault @ Fault::UnknownApplied) => {
-                let hidden = CommitCallback::new(move |_| callback.report(Err(error_of(fault))));
-                write(&inner, extras, hidden);
-            }
-            Some(fault) => callback.report(Err(error_of(fault))),
-        };
-        self.faults.run_commit(shard, Box::new(commit));
     }
 }
 
@@ -176,12 +156,12 @@ impl Faults {
         self.plan.lock().drops_extra = Some(is_dropped);
     }
 
-    /// Sets the result of [`Store::is_full`].
+    /// Makes the store report that it is full.
     pub fn set_full(&self, is_full: bool) {
         self.plan.lock().is_full = is_full;
     }
 
-    /// From now on, [`Store::acquire_shard`] returns no records and a counter that starts from the beginning.
+    /// From now on, [`Store::acquire`] returns no records and a counter that starts from the beginning.
     pub fn forget_records(&self) {
         self.plan.lock().forgets_records = true;
     }
@@ -192,11 +172,12 @@ impl Faults {
     }
 
     /// Lets shards start a commit before the previous one has ended. The test has to release them in their order.
+    /// Call this before the store is created.
     pub fn keep_commit_order(&self) {
         self.plan.lock().keeps_commit_order = true;
     }
 
-    /// Makes the store a shared one, on which the server has this role. Call it first before the server starts.
+    /// Makes the store a shared one, on which the server has this role. Call it first before the store is created.
     pub fn set_role(&self, role: Role) {
         let mut plan = self.plan.lock();
         let sender = plan.role.get_or_insert_with(|| watch::Sender::new(Role::Active));
@@ -254,39 +235,29 @@ impl Faults {
 /// A function that executes a commit. It fails if a fault is passed.
 type HeldCommit = Box<dyn FnOnce(Option<Fault>) + Send>;
 
-/// The extras of a commit, each with the index of its change.
-type Extras = Vec<(usize, Extra)>;
-
-#[deny(
-    clippy::missing_trait_methods,
-    reason = "a default would hide what the wrapped store does"
-)]
 impl<S: Store> Store for FaultyStore<S> {
-    fn store_id(&self) -> [u8; 16] {
-        self.inner.store_id()
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn name(&self) -> &'static str {
-        "faulty"
+    fn status(&self) -> StoreStatus {
+        let mut status = self.inner.status();
+        status.is_full |= self.faults.plan.lock().is_full;
+        status
     }
 
-    fn durability(&self) -> &'static str {
-        self.inner.durability()
+    fn free_bytes(&self) -> Option<u64> {
+        self.inner.free_bytes()
     }
 
-    fn is_persistent(&self) -> bool {
-        self.inner.is_persistent()
+    fn load(&self, unsent: usize) -> StoreLoad {
+        if self.faults.plan.lock().is_full {
+            return StoreLoad::Full;
+        }
+        self.inner.load(unsent)
     }
 
-    fn limits(&self) -> CommitLimits {
-        self.inner.limits()
-    }
-
-    fn is_full(&self) -> bool {
-        self.faults.plan.lock().is_full || self.inner.is_full()
-    }
-
-    fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
+    fn acquire(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
         let (fault, forgets_records) = {
             let mut plan = self.faults.plan.lock();
             plan.acquires_seen += 1;
@@ -296,49 +267,35 @@ impl<S: Store> Store for FaultyStore<S> {
         match fault {
             Some(error) => Box::pin(std::future::ready(Err(error))),
             None if forgets_records => Box::pin(async move {
-                let mut acquired = self.inner.acquire_shard(shard).await?;
+                let mut acquired = self.inner.acquire(shard).await?;
                 acquired.records = Records {
                     mark: acquired.records.base,
                     base: acquired.records.base,
                     ..Records::default()
                 };
+                acquired.extras = ShardExtras::default();
                 Ok(acquired)
             }),
-            None => self.inner.acquire_shard(shard),
+            None => self.inner.acquire(shard),
         }
     }
 
-    fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        self.commit_with_faults(shard, Vec::new(), callback, move |inner, _, callback| {
-            inner.commit(shard, epoch, changes, callback);
-        });
-    }
-
-    fn commit_with_extras(
-        &self,
-        shard: u32,
-        epoch: u64,
-        changes: Vec<Change>,
-        extras: Extras,
-        callback: CommitCallback,
-    ) {
-        self.commit_with_faults(shard, extras, callback, move |inner, extras, callback| {
-            inner.commit_with_extras(shard, epoch, changes, extras, callback);
-        });
-    }
-
-    fn commit_unsynced(&self, shard: u32, epoch: u64, changes: Vec<Change>, extras: Extras, callback: CommitCallback) {
-        self.commit_with_faults(shard, extras, callback, move |inner, extras, callback| {
-            inner.commit_unsynced(shard, epoch, changes, extras, callback);
-        });
-    }
-
-    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
-        let extras = self.inner.take_extras(shard)?;
-        if self.faults.plan.lock().forgets_records {
-            return Some(ShardExtras::default());
+    fn commit(&self, mut commit: Commit, callback: CommitCallback) {
+        if let Some(is_dropped) = self.faults.plan.lock().drops_extra {
+            commit.extras.retain(|(_, extra)| !is_dropped(extra));
         }
-        Some(extras)
+
+        let shard = commit.shard;
+        let inner = Arc::clone(&self.inner);
+        let write = move |fault| match fault {
+            None => inner.commit(commit, callback),
+            Some(fault @ Fault::UnknownApplied) => {
+                let hidden = CommitCallback::new(move |_| callback.report(Err(error_of(fault))));
+                inner.commit(commit, hidden);
+            }
+            Some(fault) => callback.report(Err(error_of(fault))),
+        };
+        self.faults.run_commit(shard, Box::new(write));
     }
 
     /// A shard would commit to the memory store directly, without the faults.
@@ -346,91 +303,11 @@ impl<S: Store> Store for FaultyStore<S> {
         None
     }
 
-    fn take_ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
-        self.inner.take_ages(shard)
+    fn heartbeat(&self) {
+        self.inner.heartbeat();
     }
 
-    fn keeps_definitions(&self) -> bool {
-        self.inner.keeps_definitions()
-    }
-
-    fn is_overloaded(&self, unsent: usize) -> bool {
-        self.inner.is_overloaded(unsent)
-    }
-
-    fn usage(&self) -> StoreUsage {
-        self.inner.usage()
-    }
-
-    fn partition(&self) -> Option<&Partition> {
-        self.inner.partition()
-    }
-
-    fn problem(&self) -> Option<String> {
-        self.inner.problem()
-    }
-
-    fn condition(&self) -> StoreCondition {
-        self.inner.condition()
-    }
-
-    fn set_monitored_jobs(&self, listed_at: BTreeMap<String, u64>) {
-        self.inner.set_monitored_jobs(listed_at);
-    }
-
-    fn monitored_since(&self, key: &str) -> Option<u64> {
-        self.inner.monitored_since(key)
-    }
-
-    fn reload_credentials(&self) -> BoxFuture<'_, Result<(), String>> {
-        self.inner.reload_credentials()
-    }
-
-    fn probe_login(&self) -> BoxFuture<'_, ()> {
-        self.inner.probe_login()
-    }
-
-    fn reset_login_backoff(&self) {
-        self.inner.reset_login_backoff();
-    }
-
-    fn set_access_digest(&self, digest: u64) {
-        self.inner.set_access_digest(digest);
-    }
-
-    fn unsynced_lease_max(&self) -> Option<Duration> {
-        self.inner.unsynced_lease_max()
-    }
-
-    fn lost_lease_max(&self) -> Option<Duration> {
-        self.inner.lost_lease_max()
-    }
-
-    fn rollbacks(&self) -> u64 {
-        self.inner.rollbacks()
-    }
-
-    fn pause_after_rollback(&self) -> Option<Duration> {
-        self.inner.pause_after_rollback()
-    }
-
-    fn is_restore_pause(&self) -> bool {
-        self.inner.is_restore_pause()
-    }
-
-    fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.inner.end_pause_after_rollback()
-    }
-
-    fn end_doubt(&self) {
-        self.inner.end_doubt();
-    }
-
-    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
-        self.inner.history_gap(query)
-    }
-
-    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<PastTicket>, StoreError>> {
+    fn history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<StoredHistory, StoreError>> {
         self.inner.history(query)
     }
 
@@ -438,17 +315,16 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.backup()
     }
 
-    fn keeps_commit_order(&self) -> bool {
-        self.faults.plan.lock().keeps_commit_order
+    fn pause(&self) -> Option<StoredPause> {
+        self.inner.pause()
     }
 
-    fn role(&self) -> Option<watch::Receiver<Role>> {
-        let replaced = self.faults.plan.lock().role.as_ref().map(watch::Sender::subscribe);
-        replaced.or_else(|| self.inner.role())
+    fn end_pause(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.inner.end_pause()
     }
 
-    fn heartbeat(&self) {
-        self.inner.heartbeat();
+    fn end_doubt(&self) {
+        self.inner.end_doubt();
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -26,6 +26,8 @@ pub mod certificates;
 pub mod cli_server;
 pub mod databases;
 #[cfg(feature = "server")]
+pub mod driver_contract;
+#[cfg(feature = "server")]
 pub mod examples;
 #[cfg(feature = "server")]
 pub mod faulty_store;

@@ -182,7 +182,11 @@ pub fn memory_store(config: &ServerConfig) -> MemoryStore {
 /// Opens the file store in `dir`, for a server with the default configuration.
 pub async fn open_file_store(dir: &Path) -> Arc<dyn Store> {
     let (shards, ids) = (ServerConfig::default().shards, IdSource::system());
-    Arc::new(file::open(dir, shards, Clock::new(), &ids).await.expect("a store"))
+    Arc::new(
+        file::open(dir, shards, None, Clock::new(), &ids)
+            .await
+            .expect("a store"),
+    )
 }
 
 /// Opens a listener on a free local port.

@@ -5,7 +5,7 @@ mod extras;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock::store::{CommitCallback, HistoryQuery, Store, StoreError};
+use ticketlock::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Records,
     TicketEnd, TicketRecord,
@@ -34,13 +34,13 @@ pub async fn check_store<S: Store>(new_store: impl AsyncFn() -> S) {
 /// Commits changes with the call that the server uses, and waits for the result.
 async fn commit(store: &impl Store, shard: u32, epoch: u64, changes: Vec<Change>) -> Result<(), StoreError> {
     let (callback, result) = CommitCallback::channel();
-    store.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
+    store.commit(Commit::new(shard, epoch, changes), callback);
     result.await
 }
 
 /// Acquires a shard. Returns its epoch and records.
 pub async fn acquire(store: &impl Store, shard: u32) -> (u64, Records) {
-    let acquired = store.acquire_shard(shard).await.expect("the shard exists");
+    let acquired = store.acquire(shard).await.expect("the shard exists");
     (acquired.epoch, acquired.records)
 }
 
@@ -273,7 +273,7 @@ async fn ended_tickets_are_the_history_of_their_keys(store: &impl Store) {
         limit: 10,
     };
     for query in [query(Some("a/key"), ""), query(None, "a/")] {
-        let past = store.history(query).await.expect("the history");
+        let past = store.history(query).await.expect("the history").tickets;
         let ends: Vec<_> = past.iter().map(|it| (it.ticket, it.token, &it.end)).collect();
         let token = |number: u64| Some(Token(number + 2));
         assert_eq!(
@@ -284,21 +284,22 @@ async fn ended_tickets_are_the_history_of_their_keys(store: &impl Store) {
             ]
         );
     }
-    assert_eq!(store.history(query(None, "b/")).await, Ok(Vec::new()));
+    let of_other_keys = store.history(query(None, "b/")).await.expect("the history");
+    assert_eq!(of_other_keys.tickets, []);
 }
 
 /// `close` completes earlier commits.
 async fn a_closed_store_has_completed_all_commits(store: &impl Store) {
     let (epoch, _) = acquire(store, 0).await;
     let (callback, result) = CommitCallback::channel();
-    store.commit(0, epoch, vec![put_ticket(11, "me")], callback);
+    store.commit(Commit::new(0, epoch, vec![put_ticket(11, "me")]), callback);
     store.close().await;
     assert_eq!(result.await, Ok(()));
 }
 
 /// The limits are sufficient for the changes of any command: a few records for each of the 256 grants of a step.
 fn limits_are_sufficient_for_one_command(store: &impl Store) {
-    let limits = store.limits();
+    let limits = store.info().limits;
     assert!(limits.changes_max >= 1024, "{limits:?}");
     assert!(limits.bytes_max >= 1024 * 1024, "{limits:?}");
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock::store::{CommitCallback, HistoryQuery, Store, StoreError};
+use ticketlock::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
@@ -18,17 +18,11 @@ const SHARD: u32 = 0;
 const UNIX_SECONDS: u64 = 1_800_000_000;
 
 pub(super) async fn check<S: Store>(new_store: &impl AsyncFn() -> S) {
-    jobs_and_definitions_are_accepted(&new_store().await);
     records_are_kept_until_they_are_deleted(&new_store().await).await;
     extras_follow_their_ticket(&new_store().await).await;
     causes_stay_with_ends_and_in_the_history(&new_store().await).await;
     a_fenced_commit_stores_no_extras(&new_store().await).await;
     an_unsynced_commit_keeps_its_extras(&new_store().await).await;
-}
-
-/// The server refuses freezes and pools unless the store says that it keeps them.
-fn jobs_and_definitions_are_accepted(store: &impl Store) {
-    assert!(store.keeps_definitions());
 }
 
 /// Each kind of record is returned with all fields, and only for its shard. A deletion removes only its record.
@@ -37,8 +31,8 @@ async fn records_are_kept_until_they_are_deleted(store: &impl Store) {
     let stored = commit_and_load(store, Change::Mark(100), kept.clone()).await;
     assert_eq!(stored.records, kept, "the store must keep each record");
 
-    acquire(store, SHARD + 1).await;
-    assert_eq!(store.take_extras(SHARD + 1), Some(ShardExtras::default()));
+    let other = store.acquire(SHARD + 1).await.expect("the shard exists");
+    assert_eq!(other.extras, ShardExtras::default());
 
     while let Some(record) = kept.pop() {
         let number = record.inserted_number().expect("a record");
@@ -81,7 +75,7 @@ async fn causes_stay_with_ends_and_in_the_history(store: &impl Store) {
         prefix: "".into(),
         limit: 10,
     };
-    let history = store.history(query).await.expect("the history");
+    let history = store.history(query).await.expect("the history").tickets;
     let causes: Vec<_> = history.into_iter().map(|ended| ended.cause).collect();
     assert_eq!(causes, [Some(cause)]);
 }
@@ -91,11 +85,11 @@ async fn a_fenced_commit_stores_no_extras(store: &impl Store) {
     acquire(store, SHARD).await;
 
     let (callback, result) = CommitCallback::channel();
-    store.commit_with_extras(
-        SHARD,
-        earlier,
-        vec![Change::Mark(100)],
-        of_first_change(records()),
+    store.commit(
+        Commit {
+            extras: of_first_change(records()),
+            ..Commit::new(SHARD, earlier, vec![Change::Mark(100)])
+        },
         callback,
     );
     assert_eq!(result.await, Err(StoreError::Fenced));
@@ -105,11 +99,12 @@ async fn a_fenced_commit_stores_no_extras(store: &impl Store) {
 async fn an_unsynced_commit_keeps_its_extras(store: &impl Store) {
     let (epoch, _) = acquire(store, SHARD).await;
     let (callback, result) = CommitCallback::channel();
-    store.commit_unsynced(
-        SHARD,
-        epoch,
-        vec![Change::Mark(100)],
-        of_first_change(records()),
+    store.commit(
+        Commit {
+            extras: of_first_change(records()),
+            needs_sync: false,
+            ..Commit::new(SHARD, epoch, vec![Change::Mark(100)])
+        },
         callback,
     );
     assert_eq!(result.await, Ok(()));
@@ -120,14 +115,19 @@ async fn an_unsynced_commit_keeps_its_extras(store: &impl Store) {
 async fn commit_and_load(store: &impl Store, change: Change, extras: Vec<Extra>) -> ShardExtras {
     let (epoch, _) = acquire(store, SHARD).await;
     let (callback, result) = CommitCallback::channel();
-    store.commit_with_extras(SHARD, epoch, vec![change], of_first_change(extras), callback);
+    store.commit(
+        Commit {
+            extras: of_first_change(extras),
+            ..Commit::new(SHARD, epoch, vec![change])
+        },
+        callback,
+    );
     assert_eq!(result.await, Ok(()));
     load(store).await
 }
 
 async fn load(store: &impl Store) -> ShardExtras {
-    acquire(store, SHARD).await;
-    let mut extras = store.take_extras(SHARD).expect("the store keeps extras");
+    let mut extras = store.acquire(SHARD).await.expect("the shard exists").extras;
     extras.records.sort_by_key(Extra::inserted_number);
     extras
 }

@@ -78,7 +78,7 @@ async fn start_store(entries_max: u64) -> Result<JournalStore, DriverError> {
         has_thread: true,
     };
     let journal = MemoryJournal::new(entries_max);
-    JournalStore::start(journal, options, Clock::new(), IdSource::seeded(1)).await
+    JournalStore::start(None, journal, options, Clock::new(), IdSource::seeded(1)).await
 }
 
 /// Starts a service with two shards and a journal.
@@ -371,7 +371,7 @@ fn a_store_failure_ends_all_requests() {
             let mut requests = Vec::new();
             for shard in [0, 1, 0] {
                 let store = Arc::clone(&store);
-                requests.push(spawn(async move { while store.acquire_shard(shard).await.is_ok() {} }));
+                requests.push(spawn(async move { while store.acquire(shard).await.is_ok() {} }));
             }
             for request in requests {
                 request.await.expect("no panic");

@@ -227,7 +227,7 @@ async fn run_server(
             .create(partition, &first_entry(StoreIdentity::new(shards, &ids), &[]))
             .await?;
         let driver = database.0.driver(partition)?;
-        JournalStore::start_in(Some(assignment), driver, options, Clock::new(), ids.clone()).await
+        JournalStore::start(Some(assignment), driver, options, Clock::new(), ids.clone()).await
     };
     let Ok(store) = open.await else {
         sleep(TTL / 10).await;

@@ -62,7 +62,7 @@ pub(super) async fn run_server(shared: Rc<SharedState>, number: u32) -> turmoil:
         unix_seconds: || 1_000_000,
         has_thread: false,
     };
-    let store = match JournalStore::start(journal, options, Clock::new(), ids.clone()).await {
+    let store = match JournalStore::start(None, journal, options, Clock::new(), ids.clone()).await {
         Ok(store) => store,
         // The journal failed while the store was being opened. The server must be started again.
         Err(_) if !shared.is_stopping.load(Ordering::SeqCst) => {

@@ -1,9 +1,8 @@
-//! Conformance checks that every driver for a shared store must pass. Drivers outside this repository can run them too.
+//! Conformance checks that every driver for a shared store must pass.
 
 use std::fmt::Debug;
 
-use super::driver::{DriverError, JournalDriver};
-use super::entry::{EntryHeader, EntryId};
+use ticketlock::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver};
 
 /// The size of the large test entry. A real entry batches the changes of all shards, so it can be many megabytes.
 const LONG_ENTRY_BYTES: u32 = 20_000_000;
@@ -13,60 +12,7 @@ const READS_MAX: u32 = 10_000;
 const ATTEMPTS_MAX: u32 = 10;
 
 /// Checks a driver with its real database. The journal must be new: it only contains the result of
-/// [`first_entry`](super::first_entry).
-///
-/// ```
-/// use std::sync::Mutex;
-/// use ticketlock::service::IdSource;
-/// use ticketlock::store::journal::{
-///     DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, check_driver, first_entry,
-/// };
-/// use ticketlock_core::sharding::ShardCount;
-///
-/// /// Keeps the entries in memory. A real driver does the same in one transaction of its database.
-/// struct ExampleDriver(Mutex<Vec<(EntryId, Vec<u8>)>>);
-///
-/// impl JournalDriver for ExampleDriver {
-///     fn is_shared(&self) -> bool {
-///         true
-///     }
-///
-///     async fn newest(&self) -> Result<EntryHeader, DriverError> {
-///         let entries = self.0.lock().unwrap();
-///         let (_, newest) = entries.last().ok_or(DriverError::Failed("there is no journal".to_owned()))?;
-///         Ok(EntryHeader::decode(newest)?.0)
-///     }
-///
-///     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
-///         let mut entries = self.0.lock().unwrap();
-///         match entries.last() {
-///             // An earlier attempt was successful, but its result was lost.
-///             Some((newest, _)) if *newest == id => Ok(()),
-///             Some((newest, _)) if *newest == after => Ok(entries.push((id, entry.to_vec()))),
-///             _ => Err(DriverError::Taken),
-///         }
-///     }
-///
-///     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-///         let entries = self.0.lock().unwrap();
-///         let found = entries.iter().filter(|(id, _)| id.number >= from);
-///         Ok(found.map(|(_, entry)| entry.clone()).collect())
-///     }
-///
-///     async fn trim(&self, low: u64, because: EntryId) {
-///         let mut entries = self.0.lock().unwrap();
-///         if entries.iter().any(|(id, _)| *id == because) {
-///             entries.retain(|(id, _)| id.number >= low);
-///         }
-///     }
-/// }
-///
-/// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-/// let identity = StoreIdentity::new(ShardCount::new(32).unwrap(), &IdSource::system());
-/// let first = (EntryId::default(), first_entry(identity, &[]));
-/// assert_eq!(check_driver(&ExampleDriver(Mutex::new(vec![first]))).await, Ok(()));
-/// # });
-/// ```
+/// `first_entry`.
 ///
 /// # Errors
 ///
