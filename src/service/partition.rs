@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ticketlock_core::job::Run;
 use ticketlock_core::partition::Assignment;
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 
 use super::Service;
 use crate::status::ApiError;
@@ -123,8 +123,8 @@ impl Service {
 
         let is_transferred = |key: &str| ending.iter().any(|transfer| key.starts_with(&transfer.prefix));
         let mut runs = Vec::new();
-        for extra in partition.extras_of(&first.from).await? {
-            if let Extra::PutRun(run) = extra
+        for record in partition.numbered_records_of(&first.from).await? {
+            if let NumberedRecord::Run(run) = record
                 && next.owns(own, &run.spec.key)
                 && is_transferred(&run.spec.key)
             {

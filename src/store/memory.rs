@@ -8,16 +8,16 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
-use ticketlock_core::output::Step;
-use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
+use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;
 
 use super::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, Store, StoreError, StoreInfo,
     StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
-use crate::store::shard_records::{ShardRecords, extra_records, take_ticket_extras};
+use crate::store::shard_records::{ShardRecords, put_numbered_last};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
 
@@ -30,7 +30,7 @@ pub struct MemoryStore {
 struct StoredShard {
     /// The epoch of the current writer, or 0 if the shard has never been acquired.
     epoch: u64,
-    records: ShardRecords<Option<Arc<TicketExtras>>>,
+    records: ShardRecords<()>,
 }
 
 impl MemoryStore {
@@ -62,32 +62,16 @@ impl MemoryStore {
         }
     }
 
-    /// Drains the changes from `steps` and commits them synchronously.
-    pub(crate) fn commit_now(&self, shard: u32, epoch: u64, steps: &mut Step) -> Result<(), StoreError> {
-        let (changes, extras) = steps.drain_changes();
-        self.apply(shard, epoch, changes, extras.as_slice())
-    }
-
-    fn apply(
-        &self,
-        shard: u32,
-        epoch: u64,
-        changes: impl Iterator<Item = Change>,
-        extras: &[(usize, Extra)],
-    ) -> Result<(), StoreError> {
+    /// Drains `changes` and commits them synchronously.
+    pub(crate) fn commit_now(&self, shard: u32, epoch: u64, changes: &mut Vec<Change>) -> Result<(), StoreError> {
         let mut stored = self.shard(shard)?.lock();
         if epoch != stored.epoch {
             return Err(StoreError::Fenced);
         }
 
-        let mut later_extras = extras;
-        for (index, change) in changes.enumerate() {
-            let own = take_ticket_extras(&mut later_extras, index);
-            stored.records.apply(change, own, unix_seconds);
-        }
-
-        for record in extra_records(extras) {
-            stored.records.apply_extra(record.clone(), None);
+        put_numbered_last(changes);
+        for change in changes.drain(..) {
+            stored.records.apply(change, (), unix_seconds);
         }
         Ok(())
     }
@@ -124,26 +108,15 @@ impl Store for MemoryStore {
         Box::pin(async move {
             let mut stored = self.shard(shard)?.lock();
             stored.epoch += 1;
-
-            let mut extras = ShardExtras::default();
-            for (ticket, tag) in stored.records.ticket_tags() {
-                if let Some(own) = tag.as_deref() {
-                    extras.tickets.push((ticket, own.clone()));
-                }
-            }
-            extras.records = stored.records.extras().collect();
-            extras.causes_of_ends = stored.records.causes_of_ends();
             Ok(AcquiredShard {
                 epoch: stored.epoch,
-                records: stored.records.to_records(),
-                extras,
-                ages: Vec::new(),
+                records: stored.records.to_records(|()| Duration::ZERO, |()| Duration::ZERO),
             })
         })
     }
 
-    fn commit(&self, commit: Commit, callback: CommitCallback) {
-        callback.report(self.apply(commit.shard, commit.epoch, commit.changes.into_iter(), &commit.extras));
+    fn commit(&self, mut commit: Commit, callback: CommitCallback) {
+        callback.report(self.commit_now(commit.shard, commit.epoch, &mut commit.changes));
     }
 
     fn as_memory(&self) -> Option<&MemoryStore> {

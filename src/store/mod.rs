@@ -15,7 +15,7 @@ pub mod memory;
 pub mod postgres;
 mod settings;
 mod shard_records;
-mod stored_extra;
+mod sizes;
 mod types;
 
 pub use credentials::SharedCredentials;
@@ -24,11 +24,11 @@ pub use logins::Logins;
 pub use memory::MemoryStore;
 pub use settings::StoredSettings;
 pub(crate) use shard_records::shrink_if_sparse;
+pub use sizes::change_bytes;
 pub(crate) use types::WakeFn;
-pub(crate) use types::extra_bytes;
 pub use types::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError,
-    StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause, change_bytes,
+    StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 
 /// Stores the records of all shards. Each shard has one writer at a time.

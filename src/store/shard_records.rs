@@ -2,38 +2,21 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
-use ticketlock_core::cause::Cause;
 use ticketlock_core::record::{
-    Change, DelayRecord, EndRecord, Extra, HolderState, OutcomeRecord, Records, TicketEnd, TicketExtras, TicketRecord,
+    Change, DelayRecord, EndRecord, LoadedDelay, LoadedTicket, NumberedRecord, OutcomeRecord, Records, TicketEnd,
+    TicketRecord,
 };
 use ticketlock_core::types::{TicketId, Token};
 
-use super::stored_extra::StoredExtra;
 use super::types::{HistoryQuery, PastTicket, StoredHistory};
 
 /// Bound: how many ended tickets a shard keeps as history. A higher limit would slow down all locks, because the
 /// tickets would be evicted from the CPU caches before they are freed.
 const PAST_TICKETS_MAX: usize = 128;
-
-/// Store-specific metadata that is attached to each record.
-pub(super) trait RecordTag: Clone + Default {
-    /// Returns the ticket extras that were committed with the record.
-    fn extras(&self) -> Option<&TicketExtras>;
-
-    fn cause(&self) -> Option<Arc<Cause>> {
-        self.extras()?.cause.clone()
-    }
-}
-
-impl RecordTag for Option<Arc<TicketExtras>> {
-    fn extras(&self) -> Option<&TicketExtras> {
-        self.as_deref()
-    }
-}
 
 /// A record with its store-specific metadata, such as its position in the journal.
 #[derive(Clone, Debug)]
@@ -54,8 +37,7 @@ pub(super) struct ShardRecords<Tag> {
     /// The `lock_delay` that applied when each delay's hold ended, or zero if the hold was released normally. Present
     /// only if the ticket's deletion was applied to these records.
     applied_lock_delays: BTreeMap<Token, Duration>,
-    /// The extras that are stored as separate records, keyed by record number.
-    extras: BTreeMap<u64, Tagged<StoredExtra, Tag>>,
+    numbered: BTreeMap<u64, Tagged<NumberedRecord, Tag>>,
     /// The most recently ended tickets, oldest first.
     past: VecDeque<PastTicket>,
     /// When the latest ticket that is missing from `past` ended, as Unix time in seconds.
@@ -70,14 +52,7 @@ pub(super) enum RecordKey {
     End(u64),
     Outcome(Arc<str>),
     Delay(Token),
-    Extra(u64),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RecordChange {
-    Plain(Change),
-    /// Never `Extra::Ticket`, because a ticket's extras are stored in its tag.
-    Extra(Extra),
+    Numbered(u64),
 }
 
 pub(super) struct Applied<Tag> {
@@ -103,7 +78,7 @@ impl<Tag> Applied<Tag> {
     }
 }
 
-impl<Tag: RecordTag> ShardRecords<Tag> {
+impl<Tag: Default> ShardRecords<Tag> {
     /// Creates a shard whose counter starts at `base`.
     pub(super) fn new(base: u64) -> Self {
         Self {
@@ -117,7 +92,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             outcomes: BTreeMap::new(),
             delays: BTreeMap::new(),
             applied_lock_delays: BTreeMap::new(),
-            extras: BTreeMap::new(),
+            numbered: BTreeMap::new(),
             past: VecDeque::new(),
             history_gap: None,
         }
@@ -158,8 +133,8 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         self.tickets.values().map(|stored| &*stored.record)
     }
 
-    pub(super) fn delay_tags(&self) -> impl Iterator<Item = (&DelayRecord, &Tag)> {
-        self.delays.values().map(|stored| (&stored.record, &stored.tag))
+    pub(super) fn delays(&self) -> impl Iterator<Item = &DelayRecord> {
+        self.delays.values().map(|stored| &stored.record)
     }
 
     /// Returns the part of a delay during which the holder that lost the lock may still be in its critical section. The
@@ -183,47 +158,21 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         }
     }
 
-    pub(super) fn extras(&self) -> impl Iterator<Item = Extra> {
-        self.extras.values().map(|stored| stored.record.to_extra())
+    pub(super) fn numbered(&self) -> impl Iterator<Item = &NumberedRecord> {
+        self.numbered.values().map(|stored| &stored.record)
     }
 
-    /// Returns the record number and cause of each `EndRecord` that has a cause.
-    pub(super) fn causes_of_ends(&self) -> Vec<(u64, Arc<Cause>)> {
-        let ends = self.ends.iter();
-        ends.filter_map(|(number, stored)| Some((*number, stored.tag.cause()?)))
-            .collect()
-    }
-
-    /// Writes or deletes an extra that is stored as a separate record, such as a run, a freeze or a pool.
-    pub(super) fn apply_extra(&mut self, record: Extra, tag: Tag) -> Applied<Tag> {
-        // Order: a commit applies its extras after its changes, so a run's ticket has already moved to `past`. Copy the
-        // run's details there, because the history item can outlive the run record.
-        if let Extra::PutRun(run) = &record
+    /// Copies a run's details to its ticket in the history, which can outlive the run's record.
+    ///
+    /// Order: this relies on [`put_numbered_last`], so that the ticket has already moved to `past`.
+    fn note_run(&mut self, record: &NumberedRecord) {
+        if let NumberedRecord::Run(run) = record
             && (run.is_stopped || run.revoked.is_some())
             && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.ticket == run.ticket)
         {
             ended.is_stopped = run.is_stopped;
             ended.revoked.clone_from(&run.revoked);
         }
-
-        let inserted_number = record.inserted_number();
-        let earlier = match (inserted_number, record) {
-            (Some(number), extra) => {
-                let record = StoredExtra::new(extra);
-                self.extras.insert(number, Tagged { record, tag })
-            }
-            (None, Extra::Delete(number)) => self.extras.remove(&number),
-            (None, extra) => unreachable!("internal error: cannot store {extra:?} as a separate record"),
-        };
-
-        match inserted_number {
-            Some(number) => Applied::put(RecordKey::Extra(number), earlier),
-            None => Applied::deleted(earlier),
-        }
-    }
-
-    pub(super) fn ticket_tags(&self) -> impl Iterator<Item = (TicketId, &Tag)> {
-        self.tickets.iter().map(|(ticket, stored)| (*ticket, &stored.tag))
     }
 
     /// Applies a change that was committed at the time that `unix_seconds` returns.
@@ -254,8 +203,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                 let earlier = self.delays.insert(key, Tagged { record, tag });
                 Applied::put(RecordKey::Delay(key), earlier)
             }
-            Change::DeleteTicket(ticket, end) => {
-                let cause = tag.cause();
+            Change::DeleteTicket { ticket, end, cause } => {
                 let Some(Tagged { record, tag }) = self.tickets.remove(&ticket) else {
                     // The entry that wrote this ticket has been trimmed from the journal, so the ticket cannot be added
                     // to the history.
@@ -289,6 +237,13 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                     earlier: Some(tag),
                 }
             }
+            Change::PutNumbered(record) => {
+                self.note_run(&record);
+                let key = record.number();
+                let earlier = self.numbered.insert(key, Tagged { record, tag });
+                Applied::put(RecordKey::Numbered(key), earlier)
+            }
+            Change::DeleteNumbered(number) => Applied::deleted(self.numbered.remove(&number)),
             Change::DeleteEnd(number) => Applied::deleted(self.ends.remove(&number)),
             Change::DeleteOutcome(key) => Applied::deleted(self.outcomes.remove(&key)),
             Change::DeleteDelay(token) => {
@@ -309,11 +264,11 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
     }
 
     /// Returns a record's tag, and a change that would rewrite the record.
-    pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, RecordChange)> {
-        let (tag, change) = match key {
-            RecordKey::Extra(key) => {
-                let stored = self.extras.get(key)?;
-                return Some((&stored.tag, RecordChange::Extra(stored.record.to_extra())));
+    pub(super) fn get(&self, key: &RecordKey) -> Option<(&Tag, Change)> {
+        Some(match key {
+            RecordKey::Numbered(key) => {
+                let stored = self.numbered.get(key)?;
+                (&stored.tag, Change::PutNumbered(stored.record.clone()))
             }
             RecordKey::Mark => (&self.mark.tag, Change::Mark(self.mark.record)),
             RecordKey::Ticket(key) => {
@@ -332,8 +287,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                 let stored = self.delays.get(key)?;
                 (&stored.tag, Change::PutDelay(stored.record.clone()))
             }
-        };
-        Some((tag, RecordChange::Plain(change)))
+        })
     }
 
     /// Replaces the mark in memory only. The shard persists a new mark before it issues a higher number.
@@ -347,20 +301,32 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             .chain(self.ends.keys().copied().map(RecordKey::End))
             .chain(self.outcomes.keys().cloned().map(RecordKey::Outcome))
             .chain(self.delays.keys().copied().map(RecordKey::Delay))
-            .chain(self.extras.keys().copied().map(RecordKey::Extra))
+            .chain(self.numbered.keys().copied().map(RecordKey::Numbered))
     }
 
-    /// Returns a copy of all records, for the recovery of the shard.
-    pub(super) fn to_records(&self) -> Records {
-        let mut tickets: Vec<_> = self.tickets.values().map(|stored| (*stored.record).clone()).collect();
-        tickets.sort_unstable_by_key(|record| record.ticket);
+    /// Returns a copy of all records, for the recovery of the shard. `age` and `spent` derive the fields of
+    /// [`LoadedTicket`] from a record's tag.
+    pub(super) fn to_records(&self, age: impl Fn(&Tag) -> Duration, spent: impl Fn(&Tag) -> Duration) -> Records {
+        let tickets = self.tickets.values().map(|Tagged { record, tag }| LoadedTicket {
+            record: TicketRecord::clone(record),
+            age: age(tag),
+            spent: spent(tag),
+        });
+        let mut tickets = Vec::from_iter(tickets);
+        tickets.sort_unstable_by_key(|loaded| loaded.record.ticket);
+        let delays = self.delays.values().map(|Tagged { record, tag }| LoadedDelay {
+            record: record.clone(),
+            spent: spent(tag),
+        });
+
         Records {
             mark: self.mark.record,
             base: self.base,
             tickets,
             ends: self.ends.values().map(|stored| stored.record.clone()).collect(),
             outcomes: self.outcomes.values().map(|stored| stored.record.clone()).collect(),
-            delays: self.delays.values().map(|stored| stored.record.clone()).collect(),
+            delays: delays.collect(),
+            numbered: self.numbered().cloned().collect(),
             periods: Vec::new(),
         }
     }
@@ -373,41 +339,12 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
     }
 }
 
-/// Returns the ticket extras for the change at `index`, and advances `extras` past that change.
+/// Moves a commit's changes of numbered records behind its other changes, which is the order in which they are stored.
+/// A run thereby follows the deletion of its ticket.
 #[inline]
-pub(super) fn take_ticket_extras(extras: &mut &[(usize, Extra)], index: usize) -> Option<Arc<TicketExtras>> {
-    let mut of_ticket = None;
-    while let Some(((change_index, extra), later)) = extras.split_first()
-        && *change_index <= index
-    {
-        if let Extra::Ticket(own) = extra {
-            of_ticket = Some(own);
-        }
-        *extras = later;
-    }
-    of_ticket.map(share)
-}
-
-/// Returns the extras of a commit that are stored as separate records rather than with a ticket.
-#[inline]
-pub(super) fn extra_records(extras: &[(usize, Extra)]) -> impl Iterator<Item = &Extra> {
-    let all = extras.iter().map(|(_, extra)| extra);
-    all.filter(|extra| !matches!(extra, Extra::Ticket(_)))
-}
-
-/// Copies `extras` into an `Arc` for a store to keep. To save memory, all plain locks from the client libraries share
-/// one allocation.
-pub(super) fn share(extras: &TicketExtras) -> Arc<TicketExtras> {
-    static OF_PLAIN_LOCK: LazyLock<Arc<TicketExtras>> = LazyLock::new(|| {
-        let mut extras = TicketExtras::default();
-        extras.holder_states.push(HolderState::AtWork);
-        Arc::new(extras)
-    });
-
-    let usual: &Arc<TicketExtras> = &OF_PLAIN_LOCK;
-    if *extras == **usual {
-        Arc::clone(usual)
-    } else {
-        Arc::new(extras.clone())
+pub(super) fn put_numbered_last(changes: &mut [Change]) {
+    let is_numbered = |change: &Change| matches!(change, Change::PutNumbered(_) | Change::DeleteNumbered(_));
+    if changes.iter().any(is_numbered) {
+        changes.sort_by_key(is_numbered);
     }
 }

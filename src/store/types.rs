@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
-use ticketlock_core::control::{Freeze, Notice};
-use ticketlock_core::job::{Correction, Job};
-use ticketlock_core::record::{Change, EndReason, Extra, Records, ShardExtras, TicketEnd};
-use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
+use ticketlock_core::control::Notice;
+use ticketlock_core::record::{Change, Records, TicketEnd};
+use ticketlock_core::types::{LockSpec, TicketId, Token};
 use ticketlock_input::validity::Validity;
 
 use super::journal::Partition;
@@ -193,9 +192,6 @@ pub struct AcquiredShard {
     /// The epoch for commits. It is greater than all earlier epochs of the shard.
     pub epoch: u64,
     pub records: Records,
-    pub extras: ShardExtras,
-    /// How long each ticket has been holding or waiting. Tickets of unknown age are omitted.
-    pub ages: Vec<(TicketId, Duration)>,
 }
 
 /// Changes of one shard that are stored atomically.
@@ -205,8 +201,6 @@ pub struct Commit {
     /// The value that [`Store::acquire`](super::Store::acquire) returned.
     pub epoch: u64,
     pub changes: Vec<Change>,
-    /// Each extra is paired with the index of its change in `changes`.
-    pub extras: Vec<(usize, Extra)>,
     /// False if a power loss may undo this commit, together with all later ones.
     pub needs_sync: bool,
 }
@@ -219,7 +213,6 @@ impl Commit {
             shard,
             epoch,
             changes,
-            extras: Vec::new(),
             needs_sync: true,
         }
     }
@@ -292,7 +285,7 @@ fn unreported() -> StoreError {
 pub struct CommitLimits {
     /// The maximum number of changes.
     pub changes_max: usize,
-    /// The maximum size in bytes, according to [`change_bytes`].
+    /// The maximum size in bytes, according to [`change_bytes`](super::change_bytes).
     pub bytes_max: usize,
 }
 
@@ -323,123 +316,4 @@ pub enum StoreError {
     /// The records cannot be read.
     #[error("corrupt data: {0}")]
     Corrupt(String),
-}
-
-/// The bytes allowed for a record's numeric fields and length prefixes.
-const RECORD_OVERHEAD: usize = 128;
-
-/// Returns an upper bound on the stored size of a change, in bytes.
-#[must_use]
-pub fn change_bytes(change: &Change) -> usize {
-    /// The bytes allowed for a claim's numeric fields.
-    const CLAIM_BYTES: usize = 32;
-
-    let text = match change {
-        Change::Mark(_) | Change::DeleteEnd(_) | Change::DeleteDelay(_) => 0,
-        Change::DeleteTicket(_, end) => end_bytes(end),
-        Change::PutTicket(ticket) => {
-            // Each re-entry stores its own `LockSpec`.
-            let reentries = ticket
-                .claims
-                .iter()
-                .filter(|claim| !Arc::ptr_eq(&claim.spec, &ticket.spec));
-            let reentry_bytes: usize = reentries.map(|claim| spec_bytes(&claim.spec)).sum();
-            let requests = spec_bytes(&ticket.spec) + reentry_bytes;
-            let note = ticket.hold.as_ref().map_or(0, |hold| hold.previous_outcome.note.len());
-            requests + note + ticket.claims.len() * CLAIM_BYTES
-        }
-        Change::PutEnd(end) => end.key.len() + end.owner.len() + reason_bytes(&end.end),
-        Change::PutOutcome(outcome) => outcome.key.len() + outcome.outcome.note.len(),
-        Change::DeleteOutcome(key) => key.len(),
-        Change::PutDelay(delay) => delay.key.len() + delay.owner.len(),
-    };
-    RECORD_OVERHEAD + text
-}
-
-/// Estimates the stored size of an extra, like [`change_bytes`].
-pub(crate) fn extra_bytes(extra: &Extra) -> usize {
-    /// The bytes allowed for a pool member's numeric fields and length prefixes.
-    const MEMBER_OVERHEAD: usize = 24;
-
-    let text = match extra {
-        Extra::Ticket(extras) => {
-            let mut bytes = extras.job.as_deref().map_or(0, job_bytes);
-            if let Some(revoke) = &extras.revoke {
-                bytes += revoke.by.len() + revoke.message.len();
-            }
-            if let Some(promotion) = &extras.promotion {
-                bytes += promotion.key.len() + promotion.owner.len() + notice_bytes(&promotion.notice);
-            }
-            bytes += extras.job_outcome.as_ref().map_or(0, |outcome| outcome.note.len());
-            // Each holder state is encoded as a field tag and a value.
-            bytes += 2 * extras.holder_states.len();
-            bytes + extras.cause.as_deref().map_or(0, cause_bytes)
-        }
-        Extra::PutRun(run) => {
-            let members: usize = run.members.iter().map(|name| name.len() + MEMBER_OVERHEAD).sum();
-            let correction = run.correction.as_deref().map_or(0, correction_bytes);
-            let revoked = run.revoked.as_deref().map_or(0, notice_bytes);
-            spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction + revoked
-        }
-        Extra::PutSkip(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
-        Extra::PutFreeze(_, freeze) => freeze_bytes(freeze),
-        Extra::PutPool(_, pool) => {
-            let members = pool.members.len() + pool.removed_while_out.len();
-            pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + MEMBER_OVERHEAD * members
-        }
-        Extra::PutMembers(_, members) => members.key.len() + MEMBER_OVERHEAD * members.slots.len(),
-        Extra::PutUnlock(unlock) => unlock.key.len() + unlock.owner.len(),
-        Extra::PutRelease(_, release) => release.key.len(),
-        _ => 0,
-    };
-    RECORD_OVERHEAD + text
-}
-
-fn job_bytes(job: &Job) -> usize {
-    job.once.as_deref().map_or(0, str::len)
-}
-
-fn notice_bytes(notice: &Notice) -> usize {
-    notice.by.len() + notice.reason.len()
-}
-
-fn freeze_bytes(freeze: &Freeze) -> usize {
-    freeze.scope.prefix.len() + notice_bytes(&freeze.notice) + freeze.part_of.as_deref().map_or(0, str::len)
-}
-
-fn correction_bytes(correction: &Correction) -> usize {
-    RECORD_OVERHEAD + job_bytes(&correction.requested) + notice_bytes(&correction.notice)
-}
-
-fn cause_bytes(cause: &Cause) -> usize {
-    let text = match cause {
-        Cause::Done(winner) | Cause::Replaced(winner) => {
-            let correction = winner.correction.as_deref().map_or(0, correction_bytes);
-            winner.key.len() + winner.owner.len() + job_bytes(&winner.job) + correction
-        }
-        Cause::Cancelled(notice) => notice_bytes(notice),
-        Cause::Frozen(freeze) => freeze_bytes(freeze),
-        Cause::Missed(miss) => miss.cause.as_deref().map_or(0, cause_bytes),
-        _ => 0,
-    };
-    RECORD_OVERHEAD + text
-}
-
-fn end_bytes(end: &TicketEnd) -> usize {
-    end.outcome.note.len() + end.reason.as_ref().map_or(0, reason_bytes)
-}
-
-fn spec_bytes(spec: &LockSpec) -> usize {
-    /// The bytes allowed for the request ID, numeric fields and length prefixes.
-    const SPEC_OVERHEAD: usize = 128;
-    let metadata = spec.metadata.iter().map(|(name, value)| name.len() + value.len() + 16);
-    let client = spec.client.as_deref().map_or(0, str::len);
-    SPEC_OVERHEAD + spec.key.len() + spec.owner.len() + client + metadata.sum::<usize>()
-}
-
-fn reason_bytes(reason: &EndReason) -> usize {
-    match reason {
-        EndReason::Lost(LostReason::Revoked { by, message }) => by.len() + message.len(),
-        _ => 0,
-    }
 }

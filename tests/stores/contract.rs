@@ -7,7 +7,7 @@ use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::store_contract::{acquire, check_store};
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::{MemoryStore, Store, StoreError, file};
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::sharding::ShardCount;
 
 fn new_memory_store() -> MemoryStore {
@@ -47,28 +47,28 @@ async fn faulty_store_with_late_results_passes_contract() {
     check_store(async || FaultyStore::new(new_memory_store(), faults.clone())).await;
 }
 
-async fn check_store_that_drops(is_dropped: fn(&Extra) -> bool) {
+async fn check_store_that_drops(is_dropped: fn(&NumberedRecord) -> bool) {
     let faults = Faults::default();
-    faults.drop_extras(is_dropped);
+    faults.drop_records(is_dropped);
     check_store(async || FaultyStore::new(new_memory_store(), faults.clone())).await;
 }
 
 #[tokio::test]
 #[should_panic(expected = "the store must keep each record")]
 async fn a_store_that_drops_a_freeze_fails_the_contract() {
-    check_store_that_drops(|extra| matches!(extra, Extra::PutFreeze(..))).await;
+    check_store_that_drops(|record| matches!(record, NumberedRecord::Freeze(..))).await;
 }
 
 #[tokio::test]
 #[should_panic(expected = "the store must keep each record")]
 async fn a_store_that_drops_a_pool_fails_the_contract() {
-    check_store_that_drops(|extra| matches!(extra, Extra::PutPool(..))).await;
+    check_store_that_drops(|record| matches!(record, NumberedRecord::Pool(..))).await;
 }
 
 #[tokio::test]
 #[should_panic(expected = "the store must keep each record")]
 async fn a_store_that_drops_a_run_fails_the_contract() {
-    check_store_that_drops(|extra| matches!(extra, Extra::PutRun(..))).await;
+    check_store_that_drops(|record| matches!(record, NumberedRecord::Run(..))).await;
 }
 
 /// The counter starts at `unix_seconds * 2^20`, so that a later process assigns greater numbers.

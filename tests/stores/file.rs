@@ -19,7 +19,8 @@ use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::file::{self, OpenError};
 use ticketlock::store::{Commit, CommitCallback, JournalStore, Store, StoreError};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Records, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord, Records,
+    TicketRecord,
 };
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RequestId, TicketId, Token};
@@ -63,6 +64,7 @@ fn ticket(number: u64) -> TicketRecord {
             spec,
             attach_number: 1,
             ttl,
+            holder_state: HolderState::Unstated,
         })
         .collect(),
         hold: number.is_multiple_of(2).then(|| {
@@ -72,9 +74,12 @@ fn ticket(number: u64) -> TicketRecord {
                 longest_lease: std::time::Duration::ZERO,
                 previous_outcome: Outcome::default(),
                 permit_slot: None,
+                ..HoldRecord::default()
             })
         }),
         seen_in: ActivePeriod::default(),
+        job: None,
+        promotion: None,
     }
 }
 
@@ -98,6 +103,7 @@ async fn fill(store: &JournalStore) {
         request_id: None,
         token: Some(Token(5)),
         end: EndReason::Lost(LostReason::Expired),
+        cause: None,
     };
     let pending = OutcomeRecord {
         key: "key".into(),
@@ -118,6 +124,9 @@ async fn all_records(store: &JournalStore) -> Vec<String> {
         let (_, mut records) = acquire(store, shard).await;
         records.mark = 0;
         records.periods.clear();
+        for ticket in &mut records.tickets {
+            ticket.age = std::time::Duration::ZERO;
+        }
         shards.push(format!("{records:?}"));
     }
     shards

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use crate::job::RunLimits;
+
 /// The configuration of a shard. Per-request limits are not included, because the caller enforces them.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -29,6 +31,13 @@ pub struct Config {
     pub stall_threshold: Duration,
     /// The seed for the hash maps. It is fixed so that test runs are reproducible.
     pub hash_seed: u64,
+    /// This shard's limits for the run history. Recovered runs beyond them are evicted gradually as new runs are recorded.
+    pub run_limits: RunLimits,
+    /// Persists short grants as already acknowledged, so that the actual ack changes no record (G8).
+    pub presumes_acks: bool,
+    /// Allows leases of up to this length to be granted before their fsync. [`Step::needs_sync`](crate::Step::needs_sync)
+    /// then identifies the steps that must still wait for it (S1).
+    pub unsynced_lease_max: Option<Duration>,
 }
 
 impl Default for Config {
@@ -45,6 +54,9 @@ impl Default for Config {
             update_interval: Duration::from_secs(1),
             stall_threshold: Duration::from_secs(1),
             hash_seed: 0,
+            run_limits: RunLimits::default(),
+            presumes_acks: false,
+            unsynced_lease_max: None,
         }
     }
 }

@@ -19,15 +19,13 @@
 //! # Driving a shard
 //!
 //! 1. Create the shard with [`Shard::recover`] from the store's [`Records`](record::Records), which are empty for a new
-//!    store. Then call [`Shard::restore_extras`] with the freezes, pools, runs and other
-//!    [`ShardExtras`](record::ShardExtras), and [`Shard::restore_manual_ends`] if operators use manual holds.
+//!    store.
 //! 2. Keep one [`Step`] to collect the shard's output. Pass it to [`Shard::apply`] for each command, or to an operator
 //!    method such as [`Shard::set_freezes`]. As soon as [`Shard::next_deadline`] is reached, apply
 //!    [`Command::FireTimers`]. Each of these calls appends one step. While [`Shard::has_jobs`] is true, call
 //!    [`Shard::set_unix_seconds`] before each of them.
-//! 3. Call [`Step::take_changes`], and commit the changes and their [`Extra`](record::Extra)s atomically. A store that
-//!    persists only [`Step::changes`] loses freezes, pools, runs, promotions and revocations. A commit may batch
-//!    several steps, but must never split one. You can apply more commands while a commit is in flight.
+//! 3. Call [`Step::take_changes`], and commit the changes atomically. A commit may batch several steps, but must
+//!    never split one. You can apply more commands while a commit is in flight.
 //! 4. Call [`Shard::release`] once per committed step. It emits the oldest step's events and starts the
 //!    leases of its grants.
 //! 5. Send the reply from (2) to the client.
@@ -52,6 +50,7 @@ pub mod options;
 pub mod output;
 pub mod partition;
 pub mod record;
+pub mod recovery;
 pub mod session;
 pub mod shard;
 pub mod sharding;
@@ -61,4 +60,5 @@ pub use command::Command;
 pub use command::Reply;
 pub use config::Config;
 pub use output::Step;
+pub use recovery::Recovery;
 pub use shard::Shard;

@@ -3,14 +3,14 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
-use alloc::vec::{Drain, Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::cause::Cause;
 use crate::control::{ActiveFreeze, Member, Pool, Promotion};
 use crate::deadlock::DeadlockStep;
 use crate::job::{Job, JobRecord, Run};
-use crate::record::{Change, Extra, Revoke, TicketExtras};
+use crate::record::{Change, NumberedRecord, Revoke};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
 /// The output of the commands that have not been released yet. Each command appends one step, and the buffers are
@@ -20,11 +20,8 @@ use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, Ticke
 /// then send the command's reply.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// The changes to persist before anything else of this step becomes visible (G1). They are incomplete without their
-    /// [`extras`](Self::extras), so use [`take_changes`](Self::take_changes) for a commit.
+    /// The changes to persist before anything else of this step becomes visible (G1).
     pub changes: Vec<Change>,
-    /// The extras to commit together with `changes`, each paired with the index of its change and sorted by that index.
-    pub(crate) extras: Vec<(usize, Extra)>,
     /// The `now` of the latest step.
     pub(crate) now: Time,
     /// The events to send, in this order.
@@ -57,50 +54,32 @@ pub(crate) struct StepLength {
 }
 
 impl Step {
-    /// Returns the extras that have not been taken yet, each with the index of its change.
-    #[must_use]
-    #[inline]
-    pub fn extras(&self) -> &[(usize, Extra)] {
-        &self.extras
-    }
-
     /// Returns true if the store must fsync all changes so far before the latest step is released, even if that step
     /// has no changes of its own. Always false unless
-    /// [`Shard::set_unsynced_lease_max`](crate::Shard::set_unsynced_lease_max) was called.
+    /// [`Config::unsynced_lease_max`](crate::Config::unsynced_lease_max) is set.
     #[must_use]
     #[inline]
     pub fn needs_sync(&self) -> bool {
         self.needs_sync
     }
 
-    /// Like [`take_changes`](Self::take_changes), but takes all changes and does not allocate.
-    #[inline]
-    pub fn drain_changes(&mut self) -> (Drain<'_, Change>, Drain<'_, (usize, Extra)>) {
-        (self.changes.drain(..), self.extras.drain(..))
+    /// Removes the first `count` changes for a commit.
+    pub fn take_changes(&mut self, count: usize) -> Vec<Change> {
+        // Usually that is all of them, and a single bulk copy is faster than moving each change.
+        if count == self.changes.len() {
+            self.changes.split_off(0)
+        } else {
+            self.changes.drain(..count).collect()
+        }
     }
 
-    /// Removes the first `count` changes for a commit, together with their extras.
-    pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, Extra)>) {
-        let taken = self.extras.partition_point(|(index, _)| *index < count);
-        let extras = take_first(&mut self.extras, taken);
-        for (index, _) in &mut self.extras {
-            *index -= count;
-        }
-        let changes = take_first(&mut self.changes, count);
-        (changes, extras)
+    pub(crate) fn put_record(&mut self, record: NumberedRecord) {
+        self.changes.push(Change::PutNumbered(record));
     }
 
-    /// Adds a change that records the end of a request. The `cause`, if any, is attached to it as an extra.
-    #[inline]
-    pub(crate) fn push_end(&mut self, change: Change, cause: Option<&Arc<Cause>>) {
-        if let Some(cause) = cause {
-            let extras = TicketExtras {
-                cause: Some(Arc::clone(cause)),
-                ..TicketExtras::default()
-            };
-            self.extras.push((self.changes.len(), Extra::Ticket(extras)));
-        }
-        self.changes.push(change);
+    /// Deletes the [`NumberedRecord`] with this number.
+    pub(crate) fn delete_record(&mut self, number: u64) {
+        self.changes.push(Change::DeleteNumbered(number));
     }
 
     /// Returns the streams that get a turn notice from the next step to be released (G9). Send the notices just before
@@ -122,16 +101,6 @@ impl Step {
             } => Some(*stream),
             _ => None,
         })
-    }
-}
-
-/// Removes the first `count` items. Usually that is all of them, and a single bulk copy is faster than moving each
-/// item.
-fn take_first<T>(items: &mut Vec<T>, count: usize) -> Vec<T> {
-    if count == items.len() {
-        items.split_off(0)
-    } else {
-        items.drain(..count).collect()
     }
 }
 
@@ -354,7 +323,7 @@ pub struct HolderView {
     pub token: Token,
     /// The number of claims on the hold (C2).
     pub claims: u32,
-    /// The time since the grant. After a recovery, see [`Shard::set_age`](crate::Shard::set_age).
+    /// The time since the grant. A recovery takes it from the store.
     pub held: Duration,
     /// The remaining lease. If the server renews the lease itself, this is its full length.
     pub lease_left: Duration,
@@ -381,7 +350,7 @@ pub struct WaiterView {
     pub ticket: TicketId,
     /// The number of tickets ahead in the queue.
     pub position: u64,
-    /// The time since the ticket joined the queue. After a recovery, see `Shard::set_age`.
+    /// The time since the ticket joined the queue. A recovery takes it from the store.
     pub waited: Duration,
     /// True if a stream is attached to the ticket.
     pub connected: bool,

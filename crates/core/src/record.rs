@@ -1,7 +1,9 @@
-//! The records that a store persists for a shard: one per ticket, remembered ended request and pending outcome.
+//! The records that a store persists for a shard: one per ticket, remembered ended request, pending outcome and lock
+//! delay, and the [`NumberedRecord`]s of jobs, freezes and pools.
 //!
 //! These records contain durations instead of timestamps, because a monotonic clock does not survive a restart (T4).
-//! The exceptions are [`Revoke`] and *active periods*, the spans of time during which a server was active.
+//! The exceptions are wall-clock times, as in [`Revoke`], and *active periods*, the spans of time during which a server
+//! was active.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -23,8 +25,13 @@ pub enum Change {
     Mark(u64),
     /// Inserts the record, or replaces the one with the same `ticket`.
     PutTicket(Box<TicketRecord>),
-    /// Deletes the ticket's record. The store retains the most recent `TicketEnd`s as the keys' history.
-    DeleteTicket(TicketId, TicketEnd),
+    /// Deletes the ticket's record. The store retains the most recent ends as the keys' history.
+    DeleteTicket {
+        ticket: TicketId,
+        end: TicketEnd,
+        /// Why a waiter left the queue without a grant.
+        cause: Option<Arc<Cause>>,
+    },
     /// Inserts the record of an ended request. Its `number` is new.
     PutEnd(EndRecord),
     /// Deletes the end record with this number.
@@ -37,6 +44,10 @@ pub enum Change {
     PutDelay(DelayRecord),
     /// Deletes the record of the lock delay left by the hold with this token.
     DeleteDelay(Token),
+    /// Inserts the record, or replaces the one with the same [number](NumberedRecord::number).
+    PutNumbered(NumberedRecord),
+    /// Deletes the [`NumberedRecord`] with this number.
+    DeleteNumbered(u64),
 }
 
 /// The record of a waiter or holder.
@@ -54,6 +65,8 @@ pub struct TicketRecord {
     pub hold: Option<Box<HoldRecord>>,
     /// The latest active period in which the client sent a message for this ticket or was granted the lock.
     pub seen_in: ActivePeriod,
+    pub job: Option<Arc<Job>>,
+    pub promotion: Option<Arc<Promotion>>,
 }
 
 impl TicketRecord {
@@ -81,79 +94,35 @@ impl TicketRecord {
     }
 }
 
-/// A change that the released [`Change`] type has no variant for. It is committed together with a `Change`.
+/// A record that outlives the tickets of its key, or has none. All kinds share the numbers of their shard's counter.
+///
+/// Keep the variants small. A store holds every run in this form, and a larger one would prolong a failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Extra {
-    /// Accompanies a [`Change::PutTicket`]. With only `cause` set, it can also accompany a [`Change::DeleteTicket`] or
-    /// a [`Change::PutEnd`].
-    Ticket(TicketExtras),
-    /// Inserts a run. Its `number` is new.
-    PutRun(Arc<Run>),
-    /// Inserts a freeze under a new record number.
-    PutFreeze(u64, Arc<Freeze>),
-    /// Inserts a pool under a new record number.
-    PutPool(u64, Arc<Pool>),
-    /// Inserts a pool member's release under a new record number.
-    PutRelease(u64, MemberRelease),
-    /// Deletes the record with this number.
-    Delete(u64),
-    /// Inserts a skipped or missed job. Its `number` is new.
-    PutSkip(Arc<Skip>),
-    /// Inserts a hold's further members under a new record number.
-    PutMembers(u64, Arc<FurtherMembers>),
-    /// Inserts an unlock by token. Its `token` is the record number.
-    PutUnlock(Arc<TokenUnlock>),
+pub enum NumberedRecord {
+    Run(Arc<Run>),
+    /// A skipped or missed job.
+    Skip(Arc<Skip>),
+    /// An unlock by token. Its `token` is the record number.
+    Unlock(Arc<TokenUnlock>),
+    Freeze(u64, Arc<Freeze>),
+    Pool(u64, Arc<Pool>),
+    Release(u64, Arc<MemberRelease>),
+    Members(u64, Arc<FurtherMembers>),
 }
 
-impl Extra {
-    /// Returns the number of the record that this extra inserts, if any. The number identifies the record within its
-    /// shard.
+impl NumberedRecord {
+    /// Returns the number that identifies this record within its shard.
     #[must_use]
-    pub fn inserted_number(&self) -> Option<u64> {
+    pub fn number(&self) -> u64 {
         match self {
-            Self::PutRun(run) => Some(run.number),
-            Self::PutSkip(skip) => Some(skip.number),
-            Self::PutUnlock(unlock) => Some(unlock.token.0),
-            Self::PutFreeze(number, _)
-            | Self::PutPool(number, _)
-            | Self::PutRelease(number, _)
-            | Self::PutMembers(number, _) => Some(*number),
-            Self::Ticket(_) | Self::Delete(_) => None,
+            Self::Run(run) => run.number,
+            Self::Skip(skip) => skip.number,
+            Self::Unlock(unlock) => unlock.token.0,
+            Self::Freeze(number, _) | Self::Pool(number, _) | Self::Release(number, _) | Self::Members(number, _) => {
+                *number
+            }
         }
     }
-}
-
-/// The data that a store persists for a shard in addition to its [`Records`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShardExtras {
-    pub tickets: Vec<(TicketId, TicketExtras)>,
-    /// The extras that inserted a record which has not been deleted since, in any order.
-    pub records: Vec<Extra>,
-    /// For each ticket, how long servers have been active since its time limits started. Must never exceed the time
-    /// that has actually elapsed.
-    pub spent_by_tickets: Vec<(TicketId, Duration)>,
-    /// Like `spent_by_tickets`, for lock delays, each identified by its key and token.
-    pub spent_by_delays: Vec<(Arc<str>, Token, Duration)>,
-    /// The causes that belong to [`EndRecord`]s, by record number.
-    pub causes_of_ends: Vec<(u64, Arc<Cause>)>,
-}
-
-/// Ticket data that the released [`TicketRecord`] has no field for. It is written, replaced and deleted together with
-/// that record.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TicketExtras {
-    pub revoke: Option<Revoke>,
-    pub job: Option<Arc<Job>>,
-    pub promotion: Option<Arc<Promotion>>,
-    /// For an unacknowledged grant: the highest ticket that may inherit the grant's `previous_outcome` if the grant is
-    /// withdrawn (G5). `None` means the grant's token minus one.
-    pub outcome_last_ticket: Option<u64>,
-    /// The job's outcome, if its own claim has ended but a re-entry still holds the lock (R1).
-    pub job_outcome: Option<Outcome>,
-    /// For a hold: the state of each claim, in claim order. Empty if no client has reported a state.
-    pub holder_states: SmallVec<[HolderState; 8]>,
-    /// Why a waiter left the queue without a grant.
-    pub cause: Option<Arc<Cause>>,
 }
 
 /// Whether a claim's client has declared itself at work, that is, inside its critical section (G7).
@@ -212,10 +181,12 @@ pub struct ClaimRecord {
     pub attach_number: u64,
     /// The lease duration from the request, or from a later renewal that changed it.
     pub ttl: Duration,
+    /// Always `Unstated` for a waiter.
+    pub holder_state: HolderState,
 }
 
 /// The additional fields of a holder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HoldRecord {
     pub token: Token,
     /// True if the client has not acknowledged the grant yet (G3), unless the grant is persisted as acked in advance
@@ -227,6 +198,12 @@ pub struct HoldRecord {
     pub previous_outcome: Outcome,
     /// For a semaphore: the slot number, which is unique among the key's holders (G6).
     pub permit_slot: Option<u32>,
+    /// For an unacknowledged grant: the highest ticket that may inherit `previous_outcome` if the grant is withdrawn
+    /// (G5). `None` means the token minus one.
+    pub outcome_last_ticket: Option<u64>,
+    /// The job's outcome, if its own claim has ended but a re-entry still holds the lock (R1).
+    pub job_outcome: Option<Box<Outcome>>,
+    pub revoke: Option<Box<Revoke>>,
 }
 
 /// The record of a request that ended without an unlock. Retries of the request receive the same answer for
@@ -242,6 +219,8 @@ pub struct EndRecord {
     /// The token of the hold that ended. If the hold had several claims, only the first claim's record has it.
     pub token: Option<Token>,
     pub end: EndReason,
+    /// Why a waiter left the queue without a grant.
+    pub cause: Option<Arc<Cause>>,
 }
 
 /// The reason why a request ended without an unlock.
@@ -297,13 +276,34 @@ pub struct Records {
     /// The initial value of this store's counter. Every number ever issued is greater.
     pub base: u64,
     /// The waiters and holders, in any order.
-    pub tickets: Vec<TicketRecord>,
+    pub tickets: Vec<LoadedTicket>,
     /// The remembered ended requests, in any order.
     pub ends: Vec<EndRecord>,
     /// The pending outcomes, in any order.
     pub outcomes: Vec<OutcomeRecord>,
     /// The lock delays, in any order.
-    pub delays: Vec<DelayRecord>,
+    pub delays: Vec<LoadedDelay>,
+    /// The runs, freezes, pools and other numbered records, in any order.
+    pub numbered: Vec<NumberedRecord>,
     /// The most recent active periods, oldest first. The last is the current period.
     pub periods: Vec<ActivePeriod>,
+}
+
+/// A ticket's record, with the times that the store has measured for it. A time that the store does not know is zero.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadedTicket {
+    pub record: TicketRecord,
+    /// How long the ticket has been holding or waiting. Views and events report it, but no deadline depends on it.
+    pub age: Duration,
+    /// How long servers have been active since the ticket's time limits started. Must never exceed the time that has
+    /// actually elapsed.
+    pub spent: Duration,
+}
+
+/// A lock delay's record, with the time that the store has measured for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadedDelay {
+    pub record: DelayRecord,
+    /// Like [`LoadedTicket::spent`].
+    pub spent: Duration,
 }

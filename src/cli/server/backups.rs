@@ -13,6 +13,7 @@ use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Backup, Database, EntryHeader, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 use ticketlock_client::{Client, Error};
+use ticketlock_core::record::LoadedTicket;
 
 use super::show_store_warnings;
 use super::socket::SocketServer;
@@ -288,7 +289,7 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
 
     let mut holders = Vec::new();
     let mut waiters = Vec::new();
-    for record in shards.iter().flat_map(|records| &records.tickets) {
+    for LoadedTicket { record, .. } in shards.iter().flat_map(|records| &records.tickets) {
         let ticket = json!({
             "key": &*record.spec.key,
             "owner": &*record.spec.owner,

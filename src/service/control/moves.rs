@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ticketlock_core::control::{ActiveFreeze, Freeze, Pool, PoolChange, Scope};
 use ticketlock_core::partition::Assignment;
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 
 use crate::service::Service;
 use crate::service::partition::{AnyError, READ_INTERVAL, has_changed};
@@ -147,8 +147,8 @@ impl Service {
             .collect();
         let mut incoming = Incoming::default();
         for source in &sources {
-            let extras = partition.extras_of(source).await?;
-            incoming.add(extras, source, own, assignment);
+            let records = partition.numbered_records_of(source).await?;
+            incoming.add(records, source, own, assignment);
         }
 
         let _guard = self.shards.context.definitions.lock().await;
@@ -209,22 +209,22 @@ impl Service {
 impl Incoming {
     /// Adds the definitions that partition `source` keeps for keys that now belong to `own`. A freeze that also covers
     /// other keys is narrowed to the prefixes that moved.
-    fn add(&mut self, extras: Vec<Extra>, source: &str, own: &str, assignment: &Assignment) {
+    fn add(&mut self, records: Vec<NumberedRecord>, source: &str, own: &str, assignment: &Assignment) {
         let moved_prefixes = |scope: &Scope| {
             let owners = assignment.owners(scope);
             let moved = owners.filter(|(_, owner)| owner.partition == own && owner.keeper() == source);
             Vec::from_iter(moved.map(|(prefix, _)| prefix.to_owned()))
         };
 
-        for extra in extras {
-            match extra {
-                Extra::PutPool(_, pool) => {
+        for record in records {
+            match record {
+                NumberedRecord::Pool(_, pool) => {
                     let scope = Scope::new(Arc::clone(&pool.key), true);
                     if !moved_prefixes(&scope).is_empty() {
                         self.pools.push(pool);
                     }
                 }
-                Extra::PutFreeze(_, freeze) => {
+                NumberedRecord::Freeze(_, freeze) => {
                     for prefix in moved_prefixes(&freeze.scope) {
                         let mut copy = Freeze::clone(&freeze);
                         if prefix.len() > copy.scope.prefix.len() {

@@ -47,7 +47,7 @@ impl Shard {
             }
         } else if let Some(store) = store.as_memory() {
             let mark = highest_mark(&queue.output.changes);
-            match store.commit_now(self.number, epoch, &mut queue.output) {
+            match store.commit_now(self.number, epoch, &mut queue.output.changes) {
                 Ok(()) => self.record_commit(state, mark, Duration::ZERO, changes),
                 Err(error) => self.fail(state, &ShardFailure::Store(error)),
             }
@@ -64,11 +64,7 @@ impl Shard {
 
     /// Submits a commit to the store, which reports the result to [`add_result`](Self::add_result).
     fn start_commit(self: &Arc<Self>, number: u64, epoch: u64, content: CommitContent) {
-        let CommitContent {
-            changes,
-            extras,
-            needs_sync,
-        } = content;
+        let CommitContent { changes, needs_sync } = content;
         let shard = Arc::clone(self);
         // If the store panics, dropping the callback reports an unknown outcome.
         let callback = CommitCallback::with_wake(move |result| shard.add_result(number, result));
@@ -76,7 +72,6 @@ impl Shard {
             shard: self.number,
             epoch,
             changes,
-            extras,
             needs_sync: needs_sync || self.context.unsynced_lease_max.is_none(),
         };
         let call = || self.context.store.commit(commit, callback);

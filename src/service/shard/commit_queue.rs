@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::output::Step;
-use ticketlock_core::record::{Change, Extra};
+use ticketlock_core::record::Change;
 use ticketlock_core::types::{StreamId, Time};
 
 use super::event_queue::{EventQueue, StreamItem};
 use super::watcher::HistoryPosition;
 use crate::status::ApiError;
-use crate::store::{CommitLimits, change_bytes, extra_bytes};
+use crate::store::{CommitLimits, change_bytes};
 use crate::system::clock::Clock;
 
 /// A reply that is delivered after its commit, with the shard's history position at that point.
@@ -19,8 +19,6 @@ pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), Api
 
 pub(super) struct CommitContent {
     pub(super) changes: Vec<Change>,
-    /// Each extra is paired with the index of its change in `changes`.
-    pub(super) extras: Vec<(usize, Extra)>,
     /// True if any step in this commit must wait for an fsync, even though the store uses background fsync.
     pub(super) needs_sync: bool,
 }
@@ -124,13 +122,8 @@ impl CommitQueue {
         let mut size = CommitSize::default();
         let mut syncs = 0;
         let mut changes = self.output.changes.iter();
-        let mut extras = self.output.extras().iter().peekable();
         for step in self.steps.range(self.in_progress.steps..) {
-            let mut bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
-            let end_of_step = size.changes + step.changes;
-            while let Some((_, extra)) = extras.next_if(|(index, _)| *index < end_of_step) {
-                bytes += extra_bytes(extra);
-            }
+            let bytes: usize = changes.by_ref().take(step.changes).map(change_bytes).sum();
             let all = self.in_progress;
             let fits = all.changes + step.changes <= limits.changes_max && all.bytes + bytes <= limits.bytes_max;
             if all.steps > 0 && !fits {
@@ -145,7 +138,7 @@ impl CommitQueue {
             return None;
         }
 
-        let (changes, extras) = self.output.take_changes(size.changes);
+        let changes = self.output.take_changes(size.changes);
         self.commits.push_back(InFlightCommit {
             number,
             size,
@@ -155,7 +148,6 @@ impl CommitQueue {
         self.waiting_syncs -= syncs;
         Some(CommitContent {
             changes,
-            extras,
             needs_sync: syncs > 0,
         })
     }

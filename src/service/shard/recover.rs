@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::command::Reply;
+use ticketlock_core::recovery::{GrantPause, Loss};
 use ticketlock_core::types::{LockSpec, StreamId, Time};
+use ticketlock_core::{Config, Recovery};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
@@ -96,34 +98,19 @@ impl Shard {
         self.check_records(&mut state, &mut acquired)?;
 
         let now = self.context.clock.now();
-        let mut config = self.context.config.core.clone();
-        config.hash_seed = self.context.ids.draw();
-        let limits = self.context.limits.load();
-        config.waiters_max = limits.waiters_per_key_max;
-        config.claims_max = limits.claims_per_hold_max;
-        let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, now)));
-        let mut rules = recovered.map_err(|panic| {
+        let config = self.rules_config();
+        let recovery = Recovery {
+            now,
+            unix_time: unix_time(),
+            manual_time_left: time_left_by_wall_clock,
+            pause: self.grant_pause(),
+        };
+        let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, recovery)));
+        let rules = recovered.map_err(|panic| {
             let message = panic_message(&*panic);
             self.context.observer.panicked(self.number, &message);
             StoreError::Unknown(format!("panic during shard recovery: {message}"))
         })?;
-
-        for (ticket, age) in acquired.ages {
-            rules.set_age(ticket, age);
-        }
-        let shards = self.context.config.shards.get() as usize;
-        let mut run_limits = self.context.config.runs.for_one_of(shards);
-        run_limits.has_identities = self.context.config.access.is_some();
-        rules.set_run_limits(run_limits);
-        rules.restore_extras(acquired.extras, unix_time());
-        rules.restore_manual_ends(time_left_by_wall_clock);
-
-        self.prepare_for_lost_steps(&mut rules);
-        // Persisting grants as already acked (G8) gains nothing with a shared store, where an ack waits for a commit
-        // anyway (J1).
-        if !self.context.is_shared {
-            rules.presume_acks();
-        }
 
         for run in rules.runs_below("").flatten() {
             self.context.note_run(run);
@@ -167,26 +154,44 @@ impl Shard {
         Ok(())
     }
 
-    /// Tells the recovered state machine which steps may skip the fsync, and pauses grants if the store may have lost
-    /// steps (S1 to S3).
-    fn prepare_for_lost_steps(&self, rules: &mut Rules) {
-        if let Some(bound) = self.context.unsynced_lease_max {
-            rules.set_unsynced_lease_max(bound);
+    /// Returns the configuration of this shard's state machine.
+    fn rules_config(&self) -> Config {
+        let server = &self.context.config;
+        let limits = self.context.limits.load();
+        let mut run_limits = server.runs.for_one_of(server.shards.get() as usize);
+        run_limits.has_identities = server.access.is_some();
+        Config {
+            hash_seed: self.context.ids.draw(),
+            waiters_max: limits.waiters_per_key_max,
+            claims_max: limits.claims_per_hold_max,
+            run_limits,
+            // Persisting grants as already acked (G8) gains nothing with a shared store, where an ack waits for a
+            // commit anyway (J1).
+            presumes_acks: !self.context.is_shared,
+            unsynced_lease_max: self.context.unsynced_lease_max,
+            ..server.core.clone()
         }
-        let after_crash = *self.context.pause.lock();
-        if let Some(pause) = after_crash {
-            rules.pause_after_loss(pause.bound, pause.end);
-        }
-        if let Some(stored) = self.context.store.pause() {
-            // A restored file store can also crash, and must then wait for the later of both ends.
-            let end = self.context.clock.now().after(stored.left);
-            let end = after_crash.map_or(end, |pause| pause.end.max(end));
-            if stored.is_after_restore {
-                rules.pause_after_restore(end);
-            } else {
-                rules.pause_after_rollback(end);
-            }
-        }
+    }
+
+    /// Returns the pause with which the shard opens if the store may have lost steps (S2, S3).
+    fn grant_pause(&self) -> Option<GrantPause> {
+        let after_crash = self.context.pause.lock().map(|pause| GrantPause {
+            end: pause.end,
+            loss: Loss::Unsynced { lease_max: pause.bound },
+        });
+        let Some(stored) = self.context.store.pause() else {
+            return after_crash;
+        };
+
+        // A restored file store can also crash, and must then wait for the later of both ends.
+        let end = self.context.clock.now().after(stored.left);
+        let end = after_crash.map_or(end, |pause| pause.end.max(end));
+        let loss = if stored.is_after_restore {
+            after_crash.map_or(Loss::Restore, |pause| pause.loss)
+        } else {
+            Loss::Rollback
+        };
+        Some(GrantPause { end, loss })
     }
 
     /// Checks whether the store has lost changes that this server committed, which could cause fencing tokens to be

@@ -10,7 +10,7 @@ use super::encode::encode_change;
 use super::entry::{EntryHeader, EntryId, WriterState, check_entry, origin_of};
 use super::live_records::LiveRecords;
 use super::partition::AssignmentVersion;
-use super::record_format::{TicketNotes, Unreadable};
+use super::record_format::{StartTimes, Unreadable};
 use super::rollback::UNKNOWN_LEASES_PAUSE;
 use crate::system::clock::unix_time;
 use crate::system::random::IdSource;
@@ -96,7 +96,7 @@ impl<'a> Backup<'a> {
         let mut changes = self.changes.to_vec();
         let mark = Change::Mark(self.tokens_above);
         for shard in 0..self.shards() {
-            encode_change(shard, &mark, &TicketNotes::default(), &mut changes);
+            encode_change(shard, &mark, StartTimes::default(), &mut changes);
         }
 
         let state = WriterState {

@@ -10,8 +10,7 @@ use ticketlock_core::record::Change;
 use super::driver::DriverError;
 use super::entry::{EntryHeader, WriterState, verify_checksum};
 use super::job_list::JobList;
-use super::record_format::{TicketNotes, Unreadable, decode_change};
-use crate::store::shard_records::RecordChange;
+use super::record_format::{StartTimes, Unreadable, decode_change};
 
 /// A decoded part of an entry. Each entry yields a `Start`, then its changes in order, and then an `End`.
 pub(super) enum EntryPart {
@@ -24,8 +23,8 @@ pub(super) enum EntryPart {
     },
     Change {
         shard: u32,
-        change: RecordChange,
-        notes: TicketNotes,
+        change: Change,
+        times: StartTimes,
         /// The encoded size of the change.
         bytes: usize,
     },
@@ -64,19 +63,18 @@ pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Res
 
     while !changes.is_empty() {
         let before = changes;
-        let (shard, change, notes) = decode_change(&mut changes)?;
+        let decoded = decode_change(&mut changes)?;
         let (encoded, _) = before.split_at(before.len() - changes.len());
-        if matches!(change, RecordChange::Plain(Change::DeleteEnd(0)))
-            && let Some(jobs) = JobList::decode(number, encoded)?
-        {
+        if let Some((shard, change, times)) = decoded {
+            emit(EntryPart::Change {
+                shard,
+                change,
+                times,
+                bytes: encoded.len(),
+            });
+        } else if let Some(jobs) = JobList::decode(number, encoded)? {
             emit(EntryPart::Jobs(jobs));
         }
-        emit(EntryPart::Change {
-            shard,
-            change,
-            notes,
-            bytes: encoded.len(),
-        });
     }
 
     emit(EntryPart::End { bytes: entry.len() });

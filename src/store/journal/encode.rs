@@ -1,126 +1,62 @@
 //! Encodes changes directly in the wire format defined in `messages`. Building that module's protobuf structs first and
 //! encoding them with `prost` takes eight times as long.
 //!
-//! Records are destructured without `..`, so that the compiler catches a forgotten field. Rust does not allow that for
-//! `#[non_exhaustive]` types, but the `every_field_is_written` test covers them too.
+//! The ticket's records are destructured without `..`, so that the compiler catches a forgotten field. The
+//! `every_field_is_written` test covers all records.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::SmallVec;
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{
-    Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd, TicketExtras,
-    TicketRecord, TokenUnlock,
+    Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
+    TicketEnd, TicketRecord, TokenUnlock,
 };
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
-    HOLDER_STATES, MANUAL_CLIENT, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES,
+    HOLDER_STATES, MANUAL_CLIENT, NO_END, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, StartTimes, WINNER_STATES,
     decode_change, period_to_wire,
 };
-use crate::store::shard_records::{RecordChange, extra_records, take_ticket_extras};
+use crate::store::shard_records::put_numbered_last;
 
 /// A commit's changes, along with their encoding. The committing shard encodes them, to keep that work off the writer.
 pub(super) struct EncodedChanges {
     pub(super) changes: Vec<Change>,
-    /// The ticket extras, each with the index of its change in `changes`.
-    pub(super) ticket_extras: SmallVec<[(usize, Arc<TicketExtras>); 1]>,
-    /// The extras that are stored as separate records.
-    pub(super) records: Vec<Extra>,
-    /// The encoded `changes`, without the timestamps in their [`TicketNotes`], followed by the encoded `records`.
+    /// The encoded `changes`, without their [`StartTimes`].
     pub(super) bytes: Vec<u8>,
 }
 
 impl EncodedChanges {
-    pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, Extra)>) -> Self {
+    pub(super) fn new(shard: u32, mut changes: Vec<Change>) -> Self {
+        put_numbered_last(&mut changes);
         let mut bytes = Vec::with_capacity(256);
-        let mut later_extras = extras.as_slice();
-        let mut ticket_extras = SmallVec::new();
-        for (index, change) in changes.iter().enumerate() {
-            let notes = TicketNotes {
-                extras: take_ticket_extras(&mut later_extras, index),
-                ..TicketNotes::default()
-            };
-            encode_change(shard, change, &notes, &mut bytes);
-            if let Some(own) = notes.extras {
-                ticket_extras.push((index, own));
-            }
+        for change in &changes {
+            encode_change(shard, change, StartTimes::default(), &mut bytes);
         }
-
-        let mut records = Vec::new();
-        for record in extra_records(&extras) {
-            encode_extra(shard, record, &mut bytes);
-            records.push(record.clone());
-        }
-        Self {
-            changes,
-            ticket_extras,
-            records,
-            bytes,
-        }
+        Self { changes, bytes }
     }
 }
 
 /// Appends a shard's change to `entry`, and returns its encoded size in bytes.
-pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, entry: &mut Vec<u8>) -> usize {
+pub(super) fn encode_change(shard: u32, change: &Change, times: StartTimes, entry: &mut Vec<u8>) -> usize {
     let start = entry.len();
     let mut fields = Fields(std::mem::take(entry));
-    let TicketNotes {
-        since,
-        times_since,
-        extras,
-    } = notes;
+    let StartTimes { since, times_since } = times;
 
     fields.with_length(|fields| {
         fields.number(1, shard);
         write_change(fields, change);
-        fields.number(12, *since).optional(14, *times_since);
-        match extras {
-            Some(extras) => fields.message(13, |fields| write_extras(fields, extras)),
-            None => fields,
-        }
-    });
-
-    *entry = fields.0;
-    entry.len() - start
-}
-
-/// Like [`encode_change`], but also accepts extras that are stored as separate records.
-pub(super) fn encode_record(shard: u32, change: &RecordChange, notes: &TicketNotes, entry: &mut Vec<u8>) -> usize {
-    match change {
-        RecordChange::Plain(change) => encode_change(shard, change, notes, entry),
-        RecordChange::Extra(extra) => encode_extra(shard, extra, entry),
-    }
-}
-
-fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
-    let start = entry.len();
-    let mut fields = Fields(std::mem::take(entry));
-
-    fields.with_length(|it| {
-        it.number(1, shard);
-        if !matches!(extra, Extra::PutFreeze(..) | Extra::PutPool(..) | Extra::PutMembers(..)) {
-            // The format gives a no-op `kind` to the records that a reader may skip.
-            write_change(it, &Change::DeleteEnd(0));
-        }
-        match extra {
-            Extra::PutRun(run) => it.message(15, |it| write_run(it, run)),
-            Extra::Delete(number) => it.optional(16, Some(*number)),
-            Extra::PutRelease(number, release) => it.message(17, |it| {
-                it.number(1, *number).text(2, &release.key).number(3, release.slot)
-            }),
-            Extra::PutFreeze(number, freeze) => it.message(18, |it| write_freeze(it.number(1, *number), freeze)),
-            Extra::PutPool(number, pool) => it.message(19, |it| write_pool(it.number(1, *number), pool)),
-            Extra::PutSkip(skip) => it.message(20, |it| write_skip(it, skip)),
-            Extra::PutMembers(number, members) => {
-                it.message(21, |it| write_further_members(it.number(1, *number), members))
+        fields.number(12, since).optional(14, times_since);
+        match change {
+            Change::PutTicket(record) if has_extras(record) => fields.message(13, |it| write_extras(it, record)),
+            Change::DeleteTicket { cause: Some(cause), .. } | Change::PutEnd(EndRecord { cause: Some(cause), .. }) => {
+                fields.message(13, |it| it.message(6, |it| write_cause(it, cause)))
             }
-            Extra::PutUnlock(unlock) => it.message(22, |it| write_unlock(it, unlock)),
-            _ => unreachable!("internal error: cannot encode {extra:?} as a separate journal record"),
+            _ => fields,
         }
     });
 
@@ -134,12 +70,12 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
 /// # Panics
 /// Panics if the round trip alters the change.
 pub fn fuzz_record(mut bytes: &[u8]) {
-    if let Ok((shard, change, notes)) = decode_change(&mut bytes) {
+    if let Ok(Some((shard, change, times))) = decode_change(&mut bytes) {
         let mut encoded = Vec::new();
-        encode_record(shard, &change, &notes, &mut encoded);
+        encode_change(shard, &change, times, &mut encoded);
         assert_eq!(
             decode_change(&mut encoded.as_slice()),
-            Ok((shard, change, notes)),
+            Ok(Some((shard, change, times))),
             "internal error: the decoded change differs from the original"
         );
     }
@@ -149,13 +85,39 @@ fn write_change<'a>(fields: &'a mut Fields, change: &Change) -> &'a mut Fields {
     match change {
         Change::Mark(mark) => fields.optional(2, Some(*mark)),
         Change::PutTicket(record) => fields.message(3, |it| write_ticket(it, record)),
-        Change::DeleteTicket(ticket, end) => fields.optional(4, Some(ticket.0)).message(11, |it| write_end(it, end)),
+        Change::DeleteTicket { ticket, end, .. } => {
+            fields.optional(4, Some(ticket.0)).message(11, |it| write_end(it, end))
+        }
         Change::PutEnd(record) => fields.message(5, |it| write_end_record(it, record)),
         Change::DeleteEnd(number) => fields.optional(6, Some(*number)),
         Change::PutOutcome(record) => fields.message(7, |it| write_outcome_record(it, record)),
         Change::DeleteOutcome(key) => fields.bytes(8, Some(key.as_bytes())),
         Change::PutDelay(record) => fields.message(9, |it| write_delay(it, record)),
         Change::DeleteDelay(token) => fields.optional(10, Some(token.0)),
+        Change::PutNumbered(record) => write_numbered(fields, record),
+        Change::DeleteNumbered(number) => write_no_op(fields).optional(16, Some(*number)),
+    }
+}
+
+/// Writes the placeholder `kind` that lets a reader skip a change which it does not know.
+fn write_no_op(fields: &mut Fields) -> &mut Fields {
+    fields.optional(6, Some(NO_END))
+}
+
+/// Freezes, pools and further members have no placeholder, because a reader that skips them would grant their locks.
+fn write_numbered<'a>(fields: &'a mut Fields, record: &NumberedRecord) -> &'a mut Fields {
+    match record {
+        NumberedRecord::Run(run) => write_no_op(fields).message(15, |it| write_run(it, run)),
+        NumberedRecord::Skip(skip) => write_no_op(fields).message(20, |it| write_skip(it, skip)),
+        NumberedRecord::Unlock(unlock) => write_no_op(fields).message(22, |it| write_unlock(it, unlock)),
+        NumberedRecord::Release(number, release) => write_no_op(fields).message(17, |it| {
+            it.number(1, *number).text(2, &release.key).number(3, release.slot)
+        }),
+        NumberedRecord::Freeze(number, freeze) => fields.message(18, |it| write_freeze(it.number(1, *number), freeze)),
+        NumberedRecord::Pool(number, pool) => fields.message(19, |it| write_pool(it.number(1, *number), pool)),
+        NumberedRecord::Members(number, members) => {
+            fields.message(21, |it| write_further_members(it.number(1, *number), members))
+        }
     }
 }
 
@@ -167,6 +129,8 @@ fn write_end_record<'a>(fields: &'a mut Fields, record: &EndRecord) -> &'a mut F
         request_id,
         token,
         end,
+        // Written by `encode_change`, outside this message.
+        cause: _,
     } = record;
     write_request(fields, key, owner, *request_id);
     fields.optional(4, token.map(|token| token.0));
@@ -210,6 +174,9 @@ fn write_ticket<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fi
         claims,
         hold,
         seen_in,
+        // Written by `write_extras`.
+        job: _,
+        promotion: _,
     } = record;
 
     fields.number(1, *order);
@@ -231,6 +198,8 @@ fn write_claim<'a>(fields: &'a mut Fields, claim: &ClaimRecord, ticket_spec: &Ar
         spec,
         attach_number,
         ttl,
+        // Written by `write_extras`.
+        holder_state: _,
     } = claim;
     if spec != ticket_spec {
         fields.message(1, |it| write_spec(it, spec));
@@ -245,14 +214,37 @@ fn write_hold<'a>(fields: &'a mut Fields, hold: &HoldRecord) -> &'a mut Fields {
         longest_lease,
         previous_outcome,
         permit_slot,
+        // Written by `write_extras`.
+        outcome_last_ticket: _,
+        job_outcome: _,
+        revoke: _,
     } = hold;
     fields.number(1, token.0).number(2, *unacked);
     write_outcome(fields, 3, previous_outcome);
     fields.number(4, nanos(*longest_lease)).optional(5, *permit_slot)
 }
 
-fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fields {
-    if let Some(revoke) = &extras.revoke {
+fn has_holder_states(record: &TicketRecord) -> bool {
+    record
+        .claims
+        .iter()
+        .any(|claim| claim.holder_state != HolderState::Unstated)
+}
+
+/// Returns true if [`write_extras`] has anything to write. The message is omitted otherwise.
+fn has_extras(record: &TicketRecord) -> bool {
+    let of_hold =
+        |hold: &HoldRecord| hold.revoke.is_some() || hold.job_outcome.is_some() || hold.outcome_last_ticket.is_some();
+    has_holder_states(record)
+        || record.job.is_some()
+        || record.promotion.is_some()
+        || record.hold.as_deref().is_some_and(of_hold)
+}
+
+/// Writes the fields of a ticket that the format keeps in `WireExtras`, outside the ticket's own message.
+fn write_extras<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fields {
+    let hold = record.hold.as_deref();
+    if let Some(revoke) = hold.and_then(|hold| hold.revoke.as_deref()) {
         fields.message(1, |it| {
             it.number(1, revoke.token.0)
                 .text(2, &revoke.by)
@@ -260,25 +252,24 @@ fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fi
             it.number(4, nanos(revoke.within)).number(5, nanos(revoke.unix_time))
         });
     }
-    if let Some(job) = &extras.job {
+    if let Some(job) = &record.job {
         fields.message(3, |it| write_job(it, job));
     }
-    if let Some(promotion) = &extras.promotion {
+    if let Some(promotion) = &record.promotion {
         fields.message(4, |it| {
             it.number(1, promotion.number).number(2, promotion.ticket.0);
             write_notice(it.text(3, &promotion.owner), 4, &promotion.notice).text(5, &promotion.key)
         });
     }
-    if let Some(outcome) = &extras.job_outcome {
+    if let Some(outcome) = hold.and_then(|hold| hold.job_outcome.as_deref()) {
         fields.message(5, |it| write_outcome_fields(it, outcome));
     }
-    if let Some(cause) = &extras.cause {
-        fields.message(6, |it| write_cause(it, cause));
+    if has_holder_states(record) {
+        for claim in &record.claims {
+            fields.optional(7, Some(code_of(&HOLDER_STATES, &claim.holder_state)));
+        }
     }
-    for state in &extras.holder_states {
-        fields.optional(7, Some(code_of(&HOLDER_STATES, state)));
-    }
-    fields.optional(2, extras.outcome_last_ticket)
+    fields.optional(2, hold.and_then(|hold| hold.outcome_last_ticket))
 }
 
 fn write_unlock<'a>(fields: &'a mut Fields, unlock: &TokenUnlock) -> &'a mut Fields {

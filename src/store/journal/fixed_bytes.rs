@@ -10,8 +10,8 @@ use ticketlock_core::cause::{Cause, Miss, Winner, WinnerState};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, HolderState,
-    OutcomeRecord, Revoke, TicketEnd, TicketExtras, TicketRecord, TokenUnlock,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
+    OutcomeRecord, Revoke, TicketEnd, TicketRecord, TokenUnlock,
 };
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{
@@ -19,11 +19,10 @@ use ticketlock_core::types::{
     Token,
 };
 
-use super::encode::encode_record;
+use super::encode::{EncodedChanges, encode_change};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, UnsyncedMarker, WriterState, check_entry};
 use super::job_list::JobList;
-use super::record_format::{TicketNotes, decode_change};
-use crate::store::shard_records::RecordChange;
+use super::record_format::{StartTimes, decode_change};
 
 const SHARD: u32 = 5;
 const UNIX_SECONDS: u64 = 1_800_000_000;
@@ -46,33 +45,20 @@ fn check_written(name: &str, written: &[u8]) {
     assert!(written == fixed(name), "fixed_bytes.txt lacks the line: {line}");
 }
 
-fn check_with_notes(name: &str, change: RecordChange, notes: TicketNotes) {
+fn check_with_times(name: &str, change: Change, times: StartTimes) {
     let mut written = Vec::new();
-    encode_record(SHARD, &change, &notes, &mut written);
+    encode_change(SHARD, &change, times, &mut written);
     check_written(name, &written);
-    assert_eq!(
-        decode_change(&mut written.as_slice()),
-        Ok((SHARD, change, notes)),
-        "{name}"
-    );
+    let decoded = decode_change(&mut written.as_slice());
+    assert_eq!(decoded, Ok(Some((SHARD, change, times))), "{name}");
 }
 
 fn check(name: &str, change: Change) {
-    check_with_notes(name, RecordChange::Plain(change), TicketNotes::default());
+    check_with_times(name, change, StartTimes::default());
 }
 
-fn check_extras(name: &str, change: Change, fill: impl FnOnce(&mut TicketExtras)) {
-    let mut extras = TicketExtras::default();
-    fill(&mut extras);
-    let notes = TicketNotes {
-        extras: Some(Arc::new(extras)),
-        ..TicketNotes::default()
-    };
-    check_with_notes(name, RecordChange::Plain(change), notes);
-}
-
-fn check_record(name: &str, record: Extra) {
-    check_with_notes(name, RecordChange::Extra(record), TicketNotes::default());
+fn check_record(name: &str, record: NumberedRecord) {
+    check(name, Change::PutNumbered(record));
 }
 
 fn seconds(count: u64) -> Duration {
@@ -109,6 +95,7 @@ fn claim(spec: Arc<LockSpec>) -> ClaimRecord {
         spec,
         attach_number: 2,
         ttl: seconds(20),
+        holder_state: HolderState::Unstated,
     }
 }
 
@@ -122,16 +109,15 @@ fn waiter(spec: LockSpec) -> Box<TicketRecord> {
         ttl: seconds(30),
         hold: None,
         seen_in: ActivePeriod(seconds(9)),
+        job: None,
+        promotion: None,
     })
 }
 
 fn hold() -> HoldRecord {
     HoldRecord {
         token: Token(13),
-        unacked: false,
-        longest_lease: Duration::ZERO,
-        previous_outcome: Outcome::default(),
-        permit_slot: None,
+        ..HoldRecord::default()
     }
 }
 
@@ -162,6 +148,7 @@ fn end_record(end: EndReason) -> EndRecord {
         request_id: Some(RequestId([1; 16])),
         token: Some(Token(13)),
         end,
+        cause: None,
     }
 }
 
@@ -170,39 +157,42 @@ fn notice() -> Notice {
 }
 
 fn job() -> Arc<Job> {
-    let mut job = Job::default();
-    job.once = Some("monday".into());
-    job.sequence = Some(7);
+    let job = Job {
+        once: Some("monday".into()),
+        sequence: Some(7),
+    };
     Arc::new(job)
 }
 
 fn correction() -> Arc<Correction> {
-    let mut correction = Correction::default();
-    correction.requested = job();
-    correction.notice = notice();
-    correction.unix_seconds = UNIX_SECONDS + 1;
+    let correction = Correction {
+        requested: job(),
+        notice: notice(),
+        unix_seconds: UNIX_SECONDS + 1,
+    };
     Arc::new(correction)
 }
 
 fn freeze() -> Arc<Freeze> {
-    let mut freeze = Freeze::default();
-    freeze.scope = Scope::new("deploy/web", true);
-    freeze.notice = notice();
-    freeze.duration = seconds(3_600);
-    freeze.unix_time = seconds(UNIX_SECONDS);
-    freeze.part_of = Some("deploy/".into());
+    let freeze = Freeze {
+        scope: Scope::new("deploy/web", true),
+        notice: notice(),
+        duration: seconds(3_600),
+        unix_time: seconds(UNIX_SECONDS),
+        part_of: Some("deploy/".into()),
+    };
     Arc::new(freeze)
 }
 
 fn winner(state: WinnerState) -> Winner {
-    let mut winner = Winner::default();
-    winner.key = "key".into();
-    winner.owner = "bob".into();
-    winner.job = job();
-    winner.state = state;
-    winner.unix_seconds = UNIX_SECONDS;
-    winner.correction = Some(correction());
-    winner
+    Winner {
+        key: "key".into(),
+        owner: "bob".into(),
+        job: job(),
+        state,
+        unix_seconds: UNIX_SECONDS,
+        correction: Some(correction()),
+    }
 }
 
 #[test]
@@ -226,65 +216,64 @@ fn tickets() {
 
     check("manual-hold", Change::PutTicket(holder(manual, hold())));
 
-    check_extras(
-        "holder-at-work",
-        Change::PutTicket(holder(plain_spec(), hold())),
-        |it| {
-            it.holder_states.push(HolderState::AtWork);
-        },
-    );
-    check_extras(
-        "job-without-conditions",
-        Change::PutTicket(waiter(plain_spec())),
-        |it| {
-            it.job = Some(Arc::default());
-        },
-    );
+    let mut at_work = holder(plain_spec(), hold());
+    for claim in &mut at_work.claims {
+        claim.holder_state = HolderState::AtWork;
+    }
+    check("holder-at-work", Change::PutTicket(at_work));
 
-    let notes = TicketNotes {
+    let mut plain_job = waiter(plain_spec());
+    plain_job.job = Some(Arc::default());
+    check("job-without-conditions", Change::PutTicket(plain_job));
+
+    let times = StartTimes {
         since: 1_800_000_000,
         times_since: Some(0),
-        extras: None,
     };
-    let change = RecordChange::Plain(Change::PutTicket(waiter(plain_spec())));
-    check_with_notes("waiter-with-start-times", change, notes);
+    check_with_times(
+        "waiter-with-start-times",
+        Change::PutTicket(waiter(plain_spec())),
+        times,
+    );
 }
 
 #[test]
 fn a_ticket_with_all_fields() {
+    let revoke = Revoke {
+        token: Token(13),
+        by: "eve".into(),
+        message: "stuck".into(),
+        within: seconds(60),
+        unix_time: seconds(UNIX_SECONDS),
+    };
+
+    let promotion = Promotion {
+        number: 15,
+        key: "key".into(),
+        ticket: TicketId(11),
+        owner: "ann".into(),
+        notice: notice(),
+    };
+
     let hold = HoldRecord {
         unacked: true,
         longest_lease: seconds(40),
         previous_outcome: outcome(OutcomeStatus::Success),
         permit_slot: Some(0),
+        outcome_last_ticket: Some(10),
+        job_outcome: Some(Box::new(outcome(OutcomeStatus::Failure))),
+        revoke: Some(Box::new(revoke)),
         ..hold()
     };
     let mut record = holder(full_spec(1), hold);
-    record.claims.extend([2, 3].map(|id| claim(Arc::new(full_spec(id)))));
-
-    let mut revoke = Revoke::default();
-    revoke.token = Token(13);
-    revoke.by = "eve".into();
-    revoke.message = "stuck".into();
-    revoke.within = seconds(60);
-    revoke.unix_time = seconds(UNIX_SECONDS);
-
-    let mut promotion = Promotion::default();
-    promotion.number = 15;
-    promotion.key = "key".into();
-    promotion.ticket = TicketId(11);
-    promotion.owner = "ann".into();
-    promotion.notice = notice();
-
-    check_extras("full-ticket", Change::PutTicket(record), |it| {
-        it.revoke = Some(revoke);
-        it.job = Some(job());
-        it.promotion = Some(Arc::new(promotion));
-        it.outcome_last_ticket = Some(10);
-        it.job_outcome = Some(outcome(OutcomeStatus::Failure));
-        let states = [HolderState::Unstated, HolderState::AtWork, HolderState::Detached];
-        it.holder_states.extend(states);
-    });
+    record.job = Some(job());
+    record.promotion = Some(Arc::new(promotion));
+    for (id, state) in [(2, HolderState::AtWork), (3, HolderState::Detached)] {
+        let mut reentry = claim(Arc::new(full_spec(id)));
+        reentry.holder_state = state;
+        record.claims.push(reentry);
+    }
+    check("full-ticket", Change::PutTicket(record));
 }
 
 #[test]
@@ -309,7 +298,11 @@ fn reasons() {
         ("deadlock", EndReason::Refused(RefusedReason::Deadlock)),
     ] {
         check(&format!("end-{name}"), Change::PutEnd(end_record(reason.clone())));
-        let deletion = Change::DeleteTicket(TicketId(11), ticket_end(Some(reason)));
+        let deletion = Change::DeleteTicket {
+            ticket: TicketId(11),
+            end: ticket_end(Some(reason)),
+            cause: None,
+        };
         check(&format!("delete-ticket-{name}"), deletion);
     }
 }
@@ -344,11 +337,15 @@ fn causes() {
     ] {
         let cause = Arc::new(cause);
         let reason = EndReason::Refused(reason);
-        let add_cause = |it: &mut TicketExtras| it.cause = Some(Arc::clone(&cause));
-        let end = Change::PutEnd(end_record(reason.clone()));
-        check_extras(&format!("end-with-cause-{name}"), end, add_cause);
-        let deletion = Change::DeleteTicket(TicketId(11), ticket_end(Some(reason)));
-        check_extras(&format!("delete-ticket-with-cause-{name}"), deletion, add_cause);
+        let mut end = end_record(reason.clone());
+        end.cause = Some(Arc::clone(&cause));
+        check(&format!("end-with-cause-{name}"), Change::PutEnd(end));
+        let deletion = Change::DeleteTicket {
+            ticket: TicketId(11),
+            end: ticket_end(Some(reason)),
+            cause: Some(Arc::clone(&cause)),
+        };
+        check(&format!("delete-ticket-with-cause-{name}"), deletion);
 
         let mut skip = Skip::new(Arc::new(plain_spec()), job(), cause);
         skip.number = 16;
@@ -356,7 +353,7 @@ fn causes() {
         skip.waited = seconds(3);
         skip.unix_seconds = UNIX_SECONDS;
         skip.follows_gap = true;
-        check_record(&format!("skip-{name}"), Extra::PutSkip(Arc::new(skip)));
+        check_record(&format!("skip-{name}"), NumberedRecord::Skip(Arc::new(skip)));
     }
 }
 
@@ -379,7 +376,14 @@ fn outcomes() {
             outcome: outcome(status),
             ..ticket_end(None)
         };
-        check(&format!("unlock-{name}"), Change::DeleteTicket(TicketId(11), end));
+        check(
+            &format!("unlock-{name}"),
+            Change::DeleteTicket {
+                ticket: TicketId(11),
+                end,
+                cause: None,
+            },
+        );
     }
 }
 
@@ -398,12 +402,16 @@ fn marks_delays_and_deletions() {
     check("delay", Change::PutDelay(delay));
     check(
         "delete-ticket",
-        Change::DeleteTicket(TicketId(11), TicketEnd::default()),
+        Change::DeleteTicket {
+            ticket: TicketId(11),
+            end: TicketEnd::default(),
+            cause: None,
+        },
     );
     check("delete-end", Change::DeleteEnd(14));
     check("delete-outcome", Change::DeleteOutcome("key".into()));
     check("delete-delay", Change::DeleteDelay(Token(13)));
-    check_record("delete-numbered", Extra::Delete(16));
+    check("delete-numbered", Change::DeleteNumbered(16));
 }
 
 #[test]
@@ -419,53 +427,76 @@ fn runs_and_token_unlocks() {
     run.revoked = Some(Arc::new(notice()));
     run.members = vec!["a".into(), "b".into()];
     run.correction = Some(correction());
-    check_record("run", Extra::PutRun(Arc::new(run.clone())));
+    check_record("run", NumberedRecord::Run(Arc::new(run.clone())));
 
     run.days.0 = [UNIX_SECONDS, UNIX_SECONDS - 100_000, 0];
     run.is_pinned = true;
-    check_record("pinned-run", Extra::PutRun(Arc::new(run)));
+    check_record("pinned-run", NumberedRecord::Run(Arc::new(run)));
 
-    let mut unlock = TokenUnlock::default();
-    unlock.key = "key".into();
-    unlock.owner = "ann".into();
-    unlock.request_id = Some(RequestId([1; 16]));
-    unlock.token = Token(13);
-    unlock.unlock_id = Some(RequestId([2; 16]));
-    unlock.was_at_work = true;
-    unlock.kept_for = seconds(90);
-    check_record("token-unlock", Extra::PutUnlock(Arc::new(unlock.clone())));
+    let mut unlock = TokenUnlock {
+        key: "key".into(),
+        owner: "ann".into(),
+        request_id: Some(RequestId([1; 16])),
+        token: Token(13),
+        unlock_id: Some(RequestId([2; 16])),
+        was_at_work: true,
+        kept_for: seconds(90),
+        ..TokenUnlock::default()
+    };
+    check_record("token-unlock", NumberedRecord::Unlock(Arc::new(unlock.clone())));
 
     unlock.was_outcome_required = true;
-    check_record("token-unlock-without-outcome", Extra::PutUnlock(Arc::new(unlock)));
+    check_record("token-unlock-without-outcome", NumberedRecord::Unlock(Arc::new(unlock)));
 }
 
 #[test]
 fn freezes_and_pools() {
-    check_record("freeze", Extra::PutFreeze(16, freeze()));
+    check_record("freeze", NumberedRecord::Freeze(16, freeze()));
 
-    let mut member = Member::default();
-    member.name = "a".into();
-    member.slot = 1;
-    member.out = Some(notice());
-    member.is_removed = true;
-    let mut pool = Pool::default();
-    pool.key = "key".into();
-    pool.is_numbered = true;
-    pool.notice = notice();
-    pool.members = vec![Member::default(), member.clone()];
-    pool.removed_while_out = vec![member];
-    check_record("pool", Extra::PutPool(16, Arc::new(pool)));
+    let member = Member {
+        name: "a".into(),
+        slot: 1,
+        out: Some(notice()),
+        is_removed: true,
+    };
+    let pool = Pool {
+        key: "key".into(),
+        is_numbered: true,
+        notice: notice(),
+        members: vec![Member::default(), member.clone()],
+        removed_while_out: vec![member],
+    };
+    check_record("pool", NumberedRecord::Pool(16, Arc::new(pool)));
 
-    let mut release = MemberRelease::default();
-    release.key = "key".into();
-    release.slot = 1;
-    check_record("member-release", Extra::PutRelease(16, release));
+    let release = MemberRelease {
+        key: "key".into(),
+        slot: 1,
+    };
+    check_record("member-release", NumberedRecord::Release(16, Arc::new(release)));
 
-    let mut members = FurtherMembers::default();
-    members.key = "key".into();
-    members.token = Token(13);
-    members.slots = vec![0, 2];
-    check_record("further-members", Extra::PutMembers(16, Arc::new(members)));
+    let members = FurtherMembers {
+        key: "key".into(),
+        token: Token(13),
+        slots: vec![0, 2],
+    };
+    check_record("further-members", NumberedRecord::Members(16, Arc::new(members)));
+}
+
+/// Goal: a run follows the deletion of its ticket, because the history copies the run's details to that ticket.
+#[test]
+fn numbered_records_end_a_commit() {
+    let deletion = Change::DeleteTicket {
+        ticket: TicketId(11),
+        end: TicketEnd::default(),
+        cause: None,
+    };
+    let commit = vec![
+        Change::PutNumbered(NumberedRecord::Freeze(16, freeze())),
+        Change::DeleteNumbered(16),
+        deletion,
+    ];
+    let expected = ["delete-ticket", "freeze", "delete-numbered"].map(fixed).concat();
+    assert_eq!(EncodedChanges::new(SHARD, commit).bytes, expected);
 }
 
 #[test]
@@ -476,6 +507,7 @@ fn the_job_list() {
     let mut written = Vec::new();
     list.write(1, &mut written);
     check_written("job-list", &written);
+    assert_eq!(decode_change(&mut written.as_slice()), Ok(None));
 
     let decoded = JobList::decode(1, &written).expect("a readable change");
     assert_eq!(decoded.map(|list| list.times), Some(times));

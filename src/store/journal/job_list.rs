@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::messages::{WireJobList, WireJobListChange};
-use super::record_format::Unreadable;
+use super::record_format::{NO_END, Unreadable};
 use crate::store::settings::ListingTimes;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl JobList {
     /// Appends the encoded list to `changes`, which belong to entry `number`.
     pub(super) fn write(&mut self, number: u64, changes: &mut Vec<u8>) {
         let wire = WireJobListChange {
-            delete_end: Some(0),
+            delete_end: Some(NO_END),
             list: Some(WireJobList {
                 times: self.times.clone(),
             }),

@@ -8,17 +8,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{
-    ActivePeriod, Change, DelayRecord, Extra, Records, ShardExtras, TicketExtras, TicketRecord,
-};
+use ticketlock_core::record::{ActivePeriod, Change, DelayRecord, NumberedRecord, Records, TicketRecord};
 use ticketlock_core::types::TicketId;
 
 use super::decode::EntryPart;
-use super::encode::{EncodedChanges, encode_change, encode_record};
+use super::encode::{EncodedChanges, encode_change};
 use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
-use super::record_format::{TicketNotes, period_to_wire};
-use crate::store::shard_records::{Applied, RecordChange, RecordKey, RecordTag, ShardRecords};
+use super::record_format::{StartTimes, period_to_wire};
+use crate::store::shard_records::{Applied, RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, StoredHistory};
 
 /// Compaction starts when the journal exceeds twice the size of the live records by this many bytes.
@@ -28,18 +26,12 @@ const REWRITE_BYTES_MIN: u64 = 64 * 1024;
 /// The fixed cost, in bytes of compaction budget, of examining a record version, even an outdated one.
 const RECORD_SCAN_BYTES: u64 = 16;
 
-/// Where the latest version of a record is stored: the entry number, the encoded size and the accompanying notes.
-#[derive(Clone, Debug, Default)]
+/// Where the latest version of a record is stored: the entry number, the encoded size and the accompanying times.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Location {
     entry: u64,
     bytes: u32,
-    notes: TicketNotes,
-}
-
-impl RecordTag for Location {
-    fn extras(&self) -> Option<&TicketExtras> {
-        self.notes.extras.as_deref()
-    }
+    times: StartTimes,
 }
 
 /// The records written by one entry. Later entries may have superseded some of them.
@@ -123,16 +115,14 @@ impl LiveRecords {
             EntryPart::Change {
                 shard,
                 change,
-                mut notes,
+                mut times,
                 bytes,
             } => {
-                if let RecordChange::Plain(change) = &change {
-                    if notes.since == 0 {
-                        notes.since = self.hold_or_wait_start(shard, change);
-                    }
-                    notes.times_since = notes.times_since.or_else(|| self.timers_start(shard, change));
+                if times.since == 0 {
+                    times.since = self.hold_or_wait_start(shard, &change);
                 }
-                self.apply(shard, change, notes, bytes);
+                times.times_since = times.times_since.or_else(|| self.timers_start(shard, &change));
+                self.apply(shard, change, times, bytes);
             }
             EntryPart::Jobs(jobs) => self.jobs = jobs,
             EntryPart::End { bytes } => self.finish_entry(bytes),
@@ -156,34 +146,25 @@ impl LiveRecords {
     /// Applies a commit's changes to the live records, and appends their encoding to `entry`.
     pub(super) fn add(&mut self, shard: u32, commit: EncodedChanges, entry: &mut Vec<u8>) {
         let mut encoded = commit.bytes.as_slice();
-        let mut ticket_extras = commit.ticket_extras.into_iter().peekable();
-        for (index, change) in commit.changes.into_iter().enumerate() {
+        for change in commit.changes {
             let own = take_message(&mut encoded);
             self.note_grant(shard, &change);
-            let extras = ticket_extras.next_if(|(change_index, _)| *change_index == index);
-            let notes = TicketNotes {
+            let times = StartTimes {
                 since: self.hold_or_wait_start(shard, &change),
                 times_since: self.timers_start(shard, &change),
-                extras: extras.map(|(_, extras)| extras),
             };
 
             // A start time from before this entry must be written explicitly, because the entry with the record's
             // previous version will eventually be deleted.
-            let is_start_implied = (notes.since == 0 || u64::from(notes.since) == self.unix_seconds)
-                && notes.times_since.is_none_or(|start| start == self.active_time);
+            let is_start_implied = (times.since == 0 || u64::from(times.since) == self.unix_seconds)
+                && times.times_since.is_none_or(|start| start == self.active_time);
             let bytes = if is_start_implied {
                 entry.extend_from_slice(own);
                 own.len()
             } else {
-                encode_change(shard, &change, &notes, entry)
+                encode_change(shard, &change, times, entry)
             };
-            self.apply(shard, RecordChange::Plain(change), notes, bytes);
-        }
-
-        for record in commit.records {
-            let own = take_message(&mut encoded);
-            entry.extend_from_slice(own);
-            self.apply(shard, RecordChange::Extra(record), TicketNotes::default(), own.len());
+            self.apply(shard, change, times, bytes);
         }
     }
 
@@ -212,7 +193,7 @@ impl LiveRecords {
         match change {
             Change::PutTicket(record) if record.has_running_time() => {
                 let earlier = self.shards.get(shard as usize)?.tag_of_same_timers(record);
-                let earlier_start = earlier.and_then(|location| location.notes.times_since);
+                let earlier_start = earlier.and_then(|location| location.times.times_since);
                 Some(earlier_start.unwrap_or(self.active_time))
             }
             Change::PutDelay(_) => Some(self.active_time),
@@ -226,14 +207,14 @@ impl LiveRecords {
         let Change::PutTicket(record) = change else { return 0 };
         let records = self.shards.get(shard as usize);
         match records.and_then(|records| records.tag_of_same_phase(record)) {
-            Some(earlier) => earlier.notes.since,
+            Some(earlier) => earlier.times.since,
             None => u32::try_from(self.unix_seconds).unwrap_or(0),
         }
     }
 
     /// Applies a change to a shard's records, and tracks that it occupies `bytes` in the current entry.
     #[inline]
-    fn apply(&mut self, shard: u32, change: RecordChange, notes: TicketNotes, bytes: usize) {
+    fn apply(&mut self, shard: u32, change: Change, times: StartTimes, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
         let Some(records) = Arc::make_mut(&mut self.shards).get_mut(shard as usize) else {
             return;
@@ -241,11 +222,8 @@ impl LiveRecords {
 
         let entry = content.number;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let location = Location { entry, bytes, notes };
-        let Applied { written, earlier } = match change {
-            RecordChange::Plain(change) => records.apply(change, location, || self.unix_seconds),
-            RecordChange::Extra(extra) => records.apply_extra(extra, location),
-        };
+        let location = Location { entry, bytes, times };
+        let Applied { written, earlier } = records.apply(change, location, || self.unix_seconds);
 
         if let Some(earlier) = earlier {
             self.live_bytes -= u64::from(earlier.bytes);
@@ -284,8 +262,8 @@ impl LiveRecords {
                 && location.entry == number
             {
                 work += u64::from(location.bytes);
-                let bytes = encode_record(shard, &change, &location.notes, entry);
-                self.apply(shard, change, location.notes.clone(), bytes);
+                let bytes = encode_change(shard, &change, location.times, entry);
+                self.apply(shard, change, location.times, bytes);
             }
         }
 
@@ -348,59 +326,13 @@ impl LiveRecords {
         history
     }
 
-    /// Returns how long each of a shard's tickets has been holding or waiting, as of the current entry.
-    pub(super) fn ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
-        let known = self.notes(shard).filter(|(_, notes)| notes.since > 0);
-        let age = |since: u32| Duration::from_secs(self.unix_seconds.saturating_sub(since.into()));
-        known.map(|(ticket, notes)| (ticket, age(notes.since))).collect()
-    }
-
-    /// Returns a shard's extras as of the current entry.
-    pub(super) fn extras(&self, shard: u32) -> ShardExtras {
-        // The active time elapsed since a record's timers started. Both values were rounded down to milliseconds, so
-        // subtract 1 ms to avoid overestimating it.
-        let spent = |notes: &TicketNotes| {
-            let millis = self.active_time.saturating_sub(notes.times_since?);
-            Some(Duration::from_millis(millis.saturating_sub(1)))
-        };
-
-        let mut all = ShardExtras::default();
-        for (ticket, notes) in self.notes(shard) {
-            if let Some(extras) = notes.extras.as_deref() {
-                all.tickets.push((ticket, extras.clone()));
-            }
-            if let Some(spent) = spent(notes) {
-                all.spent_by_tickets.push((ticket, spent));
-            }
-        }
-
-        if let Some(records) = self.shards.get(shard as usize) {
-            all.records.extend(records.extras());
-            all.causes_of_ends = records.causes_of_ends();
-            for (delay, location) in records.delay_tags() {
-                if let Some(spent) = spent(&location.notes) {
-                    all.spent_by_delays.push((Arc::clone(&delay.key), delay.token, spent));
-                }
-            }
-        }
-        all
-    }
-
-    /// Returns the extras of all shards that are stored as separate records. Freezes are replicated to every shard, so
-    /// only the first shard's copies are returned.
-    pub(super) fn extra_records(&self) -> impl Iterator<Item = Extra> {
+    /// Returns the numbered records of all shards. Freezes are replicated to every shard, so only the first shard's
+    /// copies are returned.
+    pub(super) fn numbered(&self) -> impl Iterator<Item = &NumberedRecord> {
         self.shards.iter().enumerate().flat_map(|(shard, records)| {
-            let is_copy = move |extra: &Extra| shard > 0 && matches!(extra, Extra::PutFreeze(..));
-            records.extras().filter(move |extra| !is_copy(extra))
+            let is_copy = move |record: &NumberedRecord| shard > 0 && matches!(record, NumberedRecord::Freeze(..));
+            records.numbered().filter(move |record| !is_copy(record))
         })
-    }
-
-    /// Returns the notes of each ticket of a shard.
-    fn notes(&self, shard: u32) -> impl Iterator<Item = (TicketId, &TicketNotes)> {
-        let records = self.shards.get(shard as usize).into_iter();
-        records
-            .flat_map(ShardRecords::ticket_tags)
-            .map(|(ticket, location)| (ticket, &location.notes))
     }
 
     /// Returns an upper bound on all ticket numbers and fencing tokens in the journal.
@@ -434,8 +366,8 @@ impl LiveRecords {
     /// Returns each lock delay, with its duration [without `min_hold`](ShardRecords::without_min_hold).
     pub(super) fn delays(&self) -> impl Iterator<Item = (&DelayRecord, Duration)> {
         self.shards.iter().flat_map(|records| {
-            let delays = records.delay_tags();
-            delays.map(|(delay, _)| (delay, records.without_min_hold(delay)))
+            let delays = records.delays();
+            delays.map(|delay| (delay, records.without_min_hold(delay)))
         })
     }
 
@@ -446,10 +378,18 @@ impl LiveRecords {
         Some(end.saturating_sub(at.active_time))
     }
 
-    /// Returns a copy of the records of a shard.
+    /// Returns a copy of the records of a shard, with their elapsed times as of the current entry.
     pub(super) fn records(&self, shard: u32) -> Option<Records> {
-        let records = self.shards.get(usize::try_from(shard).ok()?)?;
-        Some(records.to_records())
+        let age = |location: &Location| match location.times.since {
+            0 => Duration::ZERO,
+            since => Duration::from_secs(self.unix_seconds.saturating_sub(since.into())),
+        };
+        // Both active times were rounded down to milliseconds, so subtract 1 ms to avoid overestimating the difference.
+        let spent = |location: &Location| {
+            let start = location.times.times_since.unwrap_or(self.active_time);
+            Duration::from_millis(self.active_time.saturating_sub(start).saturating_sub(1))
+        };
+        Some(self.shards.get(usize::try_from(shard).ok()?)?.to_records(age, spent))
     }
 }
 
@@ -464,7 +404,7 @@ impl Snapshot {
         let mut changes = Vec::new();
         for (shard, records) in (0..).zip(self.shards.iter()) {
             for (location, change) in records.keys().filter_map(|key| records.get(&key)) {
-                encode_record(shard, &change, &location.notes, &mut changes);
+                encode_change(shard, &change, location.times, &mut changes);
             }
         }
         changes
@@ -482,7 +422,7 @@ fn take_message<'a>(encoded: &mut &'a [u8]) -> &'a [u8] {
 #[cfg(test)]
 mod tests {
     use ticketlock_core::job::Run;
-    use ticketlock_core::record::{ClaimRecord, TicketEnd, TicketExtras, TicketRecord};
+    use ticketlock_core::record::{ClaimRecord, HolderState, TicketEnd};
     use ticketlock_core::sharding::ShardCount;
     use ticketlock_core::types::LockSpec;
 
@@ -505,10 +445,13 @@ mod tests {
                 spec,
                 attach_number: 0,
                 ttl,
+                holder_state: HolderState::Unstated,
             }]
             .into(),
             hold: None,
             seen_in: ActivePeriod::default(),
+            job: Some(Arc::default()),
+            promotion: None,
         }))
     }
 
@@ -528,7 +471,7 @@ mod tests {
             let mut changes = Vec::new();
             let change = put(if number == 0 { 1 } else { 2 });
             live.start_entry(number, 0, Duration::ZERO);
-            live.add(0, EncodedChanges::new(0, vec![change], Vec::new()), &mut changes);
+            live.add(0, EncodedChanges::new(0, vec![change]), &mut changes);
             live.finish_entry(changes.len());
         }
 
@@ -544,7 +487,7 @@ mod tests {
         Ok(())
     }
 
-    /// Goal: wait start times, extras, runs and monitored jobs survive the deletion of the entry that first recorded
+    /// Goal: wait start times, jobs, runs and monitored jobs survive the deletion of the entry that first recorded
     /// them, whether the ticket is rewritten by a change or by compaction.
     #[test]
     fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
@@ -552,8 +495,6 @@ mod tests {
         let mut live = LiveRecords::new(&header);
         let mut journal = Vec::new();
 
-        let mut extras = TicketExtras::default();
-        extras.outcome_last_ticket = Some(7);
         let mut run = Run::new(
             Arc::new(LockSpec::exclusive("k", "bob")),
             Arc::default(),
@@ -569,11 +510,9 @@ mod tests {
             header.id.number = number;
             header.unix_seconds = 1_000 + number;
             live.start_entry(number, header.unix_seconds, header.active_time);
-            let change = put(if number == 0 { 1 } else { 2 });
-            let mut change_extras = Vec::new();
+            let mut commit = vec![put(if number == 0 { 1 } else { 2 })];
             if number == 0 {
-                change_extras.push((0, Extra::Ticket(extras.clone())));
-                change_extras.push((0, Extra::PutRun(Arc::clone(&run))));
+                commit.push(Change::PutNumbered(NumberedRecord::Run(Arc::clone(&run))));
             }
 
             let mut changes = Vec::new();
@@ -581,7 +520,7 @@ mod tests {
             if live.jobs.update(&[("job".to_owned(), header.unix_seconds)].into()) {
                 live.jobs.write(number, &mut changes);
             }
-            live.add(0, EncodedChanges::new(0, vec![change], change_extras), &mut changes);
+            live.add(0, EncodedChanges::new(0, commit), &mut changes);
             live.compact(&mut changes);
             header.encode(&changes, &mut entry);
             live.finish_entry(entry.len());
@@ -594,20 +533,15 @@ mod tests {
             assert!(decode_entry(entry, |part| loaded.load(part)).is_ok());
         }
 
-        let mut found = loaded.extras(0);
-        found.spent_by_tickets.sort_unstable();
-        let spent = [(1, 79_999), (2, 77_999)].map(|(ticket, spent)| (TicketId(ticket), Duration::from_millis(spent)));
-        assert_eq!(found.spent_by_tickets, spent);
-        assert_eq!(found.tickets, [(TicketId(1), extras)]);
-        assert_eq!(found.records, [Extra::PutRun(run)]);
+        let found = loaded.records(0).ok_or("no records")?;
+        let times = found
+            .tickets
+            .iter()
+            .map(|it| (it.record.ticket.0, it.age.as_secs(), it.spent.as_millis()));
+        assert_eq!(Vec::from_iter(times), [(1, 40, 79_999), (2, 39, 77_999)]);
+        assert!(found.tickets.iter().all(|it| it.record.job.is_some()));
+        assert_eq!(found.numbered, [NumberedRecord::Run(run)]);
         assert_eq!(loaded.jobs.times.get("job"), Some(&1_000));
-
-        let mut ages = loaded.ages(0);
-        ages.sort_unstable();
-        assert_eq!(
-            ages,
-            [(1, 40), (2, 39)].map(|(ticket, age)| (TicketId(ticket), Duration::from_secs(age)))
-        );
         Ok(())
     }
 }

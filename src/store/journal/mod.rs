@@ -368,7 +368,7 @@ impl Store for JournalStore {
         self.inbox.push(WriterRequest::Commit {
             shard: commit.shard,
             epoch: commit.epoch,
-            changes: EncodedChanges::new(commit.shard, commit.changes, commit.extras),
+            changes: EncodedChanges::new(commit.shard, commit.changes),
             needs_sync: commit.needs_sync,
             callback,
         });

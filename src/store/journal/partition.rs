@@ -13,7 +13,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use prost::Message;
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::lookup::LOOKUP_TIMEOUT;
 
@@ -55,7 +55,7 @@ pub(super) trait OtherJournals: Send + Sync {
 
     /// Reads the runs, freezes and pools in a partition's journal. Returns an empty list if the journal does not exist,
     /// as when the partition was not restored along with the others.
-    fn extras_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Extra>, DriverError>>;
+    fn numbered_records_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<NumberedRecord>, DriverError>>;
 }
 
 /// One version of the assignment, which is stored as one journal entry.
@@ -162,8 +162,8 @@ impl Partition {
     }
 
     /// Returns the runs, freezes and pools that another partition has stored.
-    pub(crate) async fn extras_of(&self, other: &str) -> Result<Vec<Extra>, DriverError> {
-        self.others()?.extras_of(other).await
+    pub(crate) async fn numbered_records_of(&self, other: &str) -> Result<Vec<NumberedRecord>, DriverError> {
+        self.others()?.numbered_records_of(other).await
     }
 
     fn others(&self) -> Result<&dyn OtherJournals, DriverError> {

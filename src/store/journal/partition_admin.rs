@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ticketlock_core::control::{Freeze, Scope};
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 
 use super::backup::Backup;
 use super::counters::{after_takeover, number_at};
@@ -57,12 +57,12 @@ impl<J: Journals> OtherJournals for Database<J> {
         Box::pin(async move { Ok(self.0.names().await?.iter().any(|existing| existing == name)) })
     }
 
-    fn extras_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Extra>, DriverError>> {
+    fn numbered_records_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<NumberedRecord>, DriverError>> {
         Box::pin(async move {
             if !self.exists(name).await? {
                 return Ok(Vec::new());
             }
-            Ok(self.load(name).await?.extra_records().collect())
+            Ok(self.load(name).await?.numbered().cloned().collect())
         })
     }
 }
@@ -162,7 +162,7 @@ impl<J: Journals> Database<J> {
         }
 
         let records = Vec::from_iter(journals.iter().map(|(name, journal)| (name.as_str(), &journal.records)));
-        adopt_extras(assignment, &records)?;
+        adopt_records(assignment, &records)?;
 
         for (name, journal) in journals {
             let last_token = journal.fence(name, ids).await?;
@@ -312,11 +312,11 @@ impl<J: Journals> Database<J> {
         keys: &[Arc<str>],
     ) -> Result<Vec<Arc<Freeze>>, DriverError> {
         let mut freezes = Vec::new();
-        for extra in self.load(owner_of(prefix, assignment)).await?.extra_records() {
-            if let Extra::PutFreeze(_, freeze) = extra
+        for record in self.load(owner_of(prefix, assignment)).await?.numbered() {
+            if let NumberedRecord::Freeze(_, freeze) = record
                 && keys.iter().any(|key| freeze.scope.contains(key))
             {
-                freezes.push(freeze);
+                freezes.push(Arc::clone(freeze));
             }
         }
         Ok(freezes)
@@ -421,17 +421,17 @@ impl<D: JournalDriver> IdleJournal<D> {
 /// Updates a new assignment so that the successful runs, freezes and pools in `journals` are preserved. Fails if a
 /// server would delete the only copy of a freeze or pool. There can be two copies, because after a move the previous
 /// owner keeps its copy until its server runs again.
-fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) -> Result<(), DriverError> {
+fn adopt_records(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) -> Result<(), DriverError> {
     let mut kept = BTreeSet::new();
     let mut deleted = Vec::new();
     for &(name, records) in journals {
-        for extra in records.extra_records() {
-            let (kind, scope) = match extra {
-                Extra::PutFreeze(_, freeze) if freeze.unix_time + freeze.duration > unix_time() => {
+        for record in records.numbered() {
+            let (kind, scope) = match record {
+                NumberedRecord::Freeze(_, freeze) if freeze.unix_time + freeze.duration > unix_time() => {
                     ("freeze", freeze.scope.clone())
                 }
-                Extra::PutPool(_, pool) => ("pool", Scope::new(Arc::clone(&pool.key), true)),
-                Extra::PutRun(run) if run.is_binding() || run.correction.is_some() => {
+                NumberedRecord::Pool(_, pool) => ("pool", Scope::new(Arc::clone(&pool.key), true)),
+                NumberedRecord::Run(run) if run.is_binding() || run.correction.is_some() => {
                     assignment.fetch_runs(&run.spec.key, name);
                     continue;
                 }

@@ -6,7 +6,7 @@
 //! Invariant: each message is destructured without `..`, so a field added to `messages` breaks the build until it is
 //! decoded here.
 
-mod extras;
+mod details;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,26 +14,28 @@ use std::time::Duration;
 use prost::Message as _;
 use ticketlock_core::cause::WinnerState;
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, HolderState,
-    OutcomeRecord, TicketEnd, TicketExtras, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
+    OutcomeRecord, TicketEnd, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
     Token,
 };
 
-use self::extras::{
-    extras_from_wire, freeze_from_wire, further_members_from_wire, pool_from_wire, release_from_wire, run_from_wire,
-    skip_from_wire, unlock_from_wire,
+use self::details::{
+    add_extras, cause_in, freeze_from_wire, further_members_from_wire, pool_from_wire, release_from_wire,
+    run_from_wire, skip_from_wire, unlock_from_wire,
 };
 use super::messages::{
-    Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireHold, WireOutcome, WireOutcomeRecord,
-    WireSpec, WireTicket, WireTicketEnd,
+    Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireExtras, WireHold, WireOutcome,
+    WireOutcomeRecord, WireSpec, WireTicket, WireTicketEnd,
 };
-use crate::store::shard_records::{RecordChange, share};
 
 /// A manual hold is stored with this text as its client (T8). It cannot collide with a network address.
 pub(super) const MANUAL_CLIENT: &str = "by hand";
+
+/// No end record has this number, so the format uses its deletion as a no-op `kind`.
+pub(super) const NO_END: u64 = 0;
 
 /// The code for [`LostReason::Revoked`], which is not in `REASONS` because it has additional fields.
 pub(super) const REVOKED: u32 = 3;
@@ -108,19 +110,19 @@ fn missing(field: &str) -> Unreadable {
     ))
 }
 
-/// The data that the journal stores alongside the record of a ticket or a lock delay.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct TicketNotes {
+/// The times that the journal stores alongside the record of a ticket or a lock delay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct StartTimes {
     /// The Unix time, in seconds, at which the ticket's hold or wait began. Zero if unknown or omitted.
     pub(super) since: u32,
     /// The active time, in milliseconds, at which the lock delay or the ticket's timers (such as its wait timeout)
     /// started. `None` if there are none.
     pub(super) times_since: Option<u64>,
-    pub(super) extras: Option<Arc<TicketExtras>>,
 }
 
-/// Decodes the first change in `entry` and advances past it. Returns the shard, the change and its notes.
-pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, TicketNotes), Unreadable> {
+/// Decodes the first change in `entry` and advances past it. Returns the shard, the change and its times, or
+/// `None` for a no-op, which may carry the job list or a record that this version can skip.
+pub(super) fn decode_change(entry: &mut &[u8]) -> Result<Option<(u32, Change, StartTimes)>, Unreadable> {
     let WireChange {
         shard,
         kind,
@@ -138,13 +140,13 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
         put_unlock,
     } = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
 
-    // Order: check for an extra first, because its `kind` is only a placeholder for earlier versions.
-    let extra = if let Some(run) = put_run {
+    // Order: check for a numbered record first, because its `kind` is only a placeholder.
+    let numbered = if let Some(run) = put_run {
         Some(run_from_wire(*run)?)
     } else if let Some(release) = put_release {
         Some(release_from_wire(*release))
     } else if let Some(freeze) = put_freeze {
-        Some(Extra::PutFreeze(freeze.number, freeze_from_wire(*freeze)))
+        Some(NumberedRecord::Freeze(freeze.number, freeze_from_wire(*freeze)))
     } else if let Some(pool) = put_pool {
         Some(pool_from_wire(*pool))
     } else if let Some(skip) = put_skip {
@@ -154,33 +156,39 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     } else if let Some(unlock) = put_unlock {
         Some(unlock_from_wire(*unlock)?)
     } else {
-        delete_extra.map(Extra::Delete)
+        None
     };
-    if let Some(extra) = extra {
-        return Ok((shard, RecordChange::Extra(extra), TicketNotes::default()));
-    }
-
-    let kind = kind.ok_or_else(|| missing("change"))?;
-    let change = change_from_wire(kind, end)?;
-    let extras = extras.map(|extras| extras_from_wire(*extras)).transpose()?;
-    let notes = TicketNotes {
-        since,
-        times_since,
-        extras: extras.as_ref().map(share),
+    let change = match (numbered, delete_extra, kind) {
+        (Some(record), _, _) => Change::PutNumbered(record),
+        (None, Some(number), _) => Change::DeleteNumbered(number),
+        (None, None, Some(WireChangeKind::DeleteEnd(NO_END))) => return Ok(None),
+        (None, None, Some(kind)) => change_from_wire(kind, end, extras)?,
+        (None, None, None) => return Err(missing("change")),
     };
-    Ok((shard, RecordChange::Plain(change), notes))
+    Ok(Some((shard, change, StartTimes { since, times_since })))
 }
 
-/// Decodes a change. `end` is only used for `DeleteTicket`.
-fn change_from_wire(kind: WireChangeKind, end: Option<WireTicketEnd>) -> Result<Change, Unreadable> {
+/// Decodes a change. `end` is only used for `DeleteTicket`. `extras` completes a ticket, or has the cause of an end.
+fn change_from_wire(
+    kind: WireChangeKind,
+    end: Option<WireTicketEnd>,
+    extras: Option<Box<WireExtras>>,
+) -> Result<Change, Unreadable> {
     Ok(match kind {
         WireChangeKind::Mark(mark) => Change::Mark(mark),
-        WireChangeKind::PutTicket(wire) => Change::PutTicket(Box::new(ticket_from_wire(wire)?)),
-        WireChangeKind::DeleteTicket(ticket) => {
-            let end = end.map(ticket_end_from_wire).transpose()?;
-            Change::DeleteTicket(TicketId(ticket), end.unwrap_or_default())
+        WireChangeKind::PutTicket(wire) => {
+            let mut record = Box::new(ticket_from_wire(wire)?);
+            if let Some(extras) = extras {
+                add_extras(&mut record, *extras)?;
+            }
+            Change::PutTicket(record)
         }
-        WireChangeKind::PutEnd(wire) => Change::PutEnd(end_from_wire(wire)?),
+        WireChangeKind::DeleteTicket(ticket) => Change::DeleteTicket {
+            ticket: TicketId(ticket),
+            end: end.map(ticket_end_from_wire).transpose()?.unwrap_or_default(),
+            cause: cause_in(extras)?,
+        },
+        WireChangeKind::PutEnd(wire) => Change::PutEnd(end_from_wire(wire, extras)?),
         WireChangeKind::DeleteEnd(number) => Change::DeleteEnd(number),
         WireChangeKind::PutOutcome(wire) => Change::PutOutcome(outcome_record_from_wire(wire)?),
         WireChangeKind::DeleteOutcome(key) => Change::DeleteOutcome(key.into()),
@@ -222,6 +230,8 @@ fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {
         claims,
         hold,
         seen_in: period_from_wire(seen_in),
+        job: None,
+        promotion: None,
     })
 }
 
@@ -240,6 +250,7 @@ fn claim_from_wire(wire: WireClaim, ticket_spec: &Arc<LockSpec>) -> Result<Claim
         spec,
         attach_number,
         ttl: Duration::from_nanos(ttl),
+        holder_state: HolderState::Unstated,
     })
 }
 
@@ -257,10 +268,11 @@ fn hold_from_wire(wire: WireHold) -> Result<HoldRecord, Unreadable> {
         longest_lease: Duration::from_nanos(longest_lease),
         permit_slot,
         previous_outcome: outcome_from_wire(previous_outcome)?,
+        ..HoldRecord::default()
     })
 }
 
-fn end_from_wire(wire: WireEnd) -> Result<EndRecord, Unreadable> {
+fn end_from_wire(wire: WireEnd, extras: Option<Box<WireExtras>>) -> Result<EndRecord, Unreadable> {
     let WireEnd {
         number,
         key,
@@ -278,6 +290,7 @@ fn end_from_wire(wire: WireEnd) -> Result<EndRecord, Unreadable> {
         request_id: request_id_from_wire(&request_id)?,
         token: token.map(Token),
         end: reason_from_wire(reason, by, message)?,
+        cause: cause_in(extras)?,
     })
 }
 

@@ -49,7 +49,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Ok(()) => {
                     let took = self.clock.now().since(started);
                     // A journal restored from a backup also has only entry 0, so check its records too.
-                    let is_new = newest.id.number == 0 && self.live.extra_records().next().is_none();
+                    let is_new = newest.id.number == 0 && self.live.numbered().next().is_none();
                     match self.live.holders() {
                         0 if is_new => tracing::info!("new store"),
                         locks => tracing::info!(locks, "existing store"),

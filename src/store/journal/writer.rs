@@ -561,12 +561,7 @@ impl<D: JournalDriver> JournalWriter<D> {
 
                 *epoch = number.max(*epoch + 1);
                 records.periods = self.newest.periods.clone();
-                let acquired = AcquiredShard {
-                    epoch: *epoch,
-                    records,
-                    extras: self.live.extras(shard),
-                    ages: self.live.ages(shard),
-                };
+                let acquired = AcquiredShard { epoch: *epoch, records };
                 self.needs_sync = true;
                 replies.push(PendingReply::Acquire(reply, acquired));
             }

@@ -50,14 +50,20 @@ pub async fn read(name: &str, kind: DatabaseKind, samples: &Path) -> Result {
         let (expected, found) = (fs::read_to_string(samples.join("records.txt"))?, records(&url).await?);
         assert_eq!(expected.lines().count(), found.len(), "the number of records in {name}");
         for (expected, found) in expected.lines().zip(found) {
-            let changed = expected
-                .split(", ")
-                .zip(found.split(", "))
-                .find(|(old, new)| old != new);
+            // Today's records have additional fields, so look for the stored ones in their order.
+            let mut present = fields(&found);
+            let changed = fields(expected).find(|stored| !present.any(|field| field == *stored));
             assert_eq!(changed, None, "a stored field has changed in {expected}");
         }
     }
     Ok(())
+}
+
+/// Splits the debug output of a record into its fields, without the brackets that close a nested value.
+fn fields(record: &str) -> impl Iterator<Item = &str> {
+    record
+        .split(", ")
+        .map(|field| field.trim_end_matches([' ', '}', ']', ')']))
 }
 
 /// Returns each record of a journal with all its fields.
@@ -69,10 +75,10 @@ async fn records(url: &str) -> Result<Vec<String>> {
     };
     let mut lines = Vec::new();
     for (shard, records) in shards.iter().enumerate() {
-        lines.extend(records.tickets.iter().map(|it| format!("{shard} {it:?}")));
+        lines.extend(records.tickets.iter().map(|it| format!("{shard} {:?}", it.record)));
         lines.extend(records.ends.iter().map(|it| format!("{shard} {it:?}")));
         lines.extend(records.outcomes.iter().map(|it| format!("{shard} {it:?}")));
-        lines.extend(records.delays.iter().map(|it| format!("{shard} {it:?}")));
+        lines.extend(records.delays.iter().map(|it| format!("{shard} {:?}", it.record)));
     }
     lines.sort();
     Ok(lines)

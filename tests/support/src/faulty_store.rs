@@ -12,7 +12,7 @@ use ticketlock::store::{
     StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
-use ticketlock_core::record::{Extra, Records, ShardExtras};
+use ticketlock_core::record::{Change, NumberedRecord, Records};
 
 /// Wraps a store, and simulates the failures that are set by [`Faults`].
 pub struct FaultyStore<S> {
@@ -61,8 +61,8 @@ struct FaultPlan {
     /// Shard acquisitions return no records, and the mark of a new store.
     forgets_records: bool,
 
-    /// Selects the extras that commits leave out.
-    drops_extra: Option<fn(&Extra) -> bool>,
+    /// Selects the records that commits leave out.
+    drops_record: Option<fn(&NumberedRecord) -> bool>,
     /// Replaces the role that the wrapped store reports.
     role: Option<watch::Sender<Role>>,
     commits_seen: u64,
@@ -151,9 +151,9 @@ impl Faults {
             .extend(std::iter::repeat_n(error.clone(), count));
     }
 
-    /// From now on, commits report a success without storing the extras that `is_dropped` selects.
-    pub fn drop_extras(&self, is_dropped: fn(&Extra) -> bool) {
-        self.plan.lock().drops_extra = Some(is_dropped);
+    /// From now on, commits report a success without storing the records that `is_dropped` selects.
+    pub fn drop_records(&self, is_dropped: fn(&NumberedRecord) -> bool) {
+        self.plan.lock().drops_record = Some(is_dropped);
     }
 
     /// Makes the store report that it is full.
@@ -273,7 +273,6 @@ impl<S: Store> Store for FaultyStore<S> {
                     base: acquired.records.base,
                     ..Records::default()
                 };
-                acquired.extras = ShardExtras::default();
                 Ok(acquired)
             }),
             None => self.inner.acquire(shard),
@@ -281,8 +280,10 @@ impl<S: Store> Store for FaultyStore<S> {
     }
 
     fn commit(&self, mut commit: Commit, callback: CommitCallback) {
-        if let Some(is_dropped) = self.faults.plan.lock().drops_extra {
-            commit.extras.retain(|(_, extra)| !is_dropped(extra));
+        if let Some(is_dropped) = self.faults.plan.lock().drops_record {
+            commit
+                .changes
+                .retain(|change| !matches!(change, Change::PutNumbered(record) if is_dropped(record)));
         }
 
         let shard = commit.shard;

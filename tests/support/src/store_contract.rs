@@ -1,14 +1,14 @@
 //! The tests that all stores must pass. `tests/stores` and `tests/databases` run them for each store.
 
-mod extras;
+mod numbered;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, OutcomeRecord, Records,
-    TicketEnd, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord,
+    Records, TicketEnd, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
@@ -28,7 +28,7 @@ pub async fn check_store<S: Store>(new_store: impl AsyncFn() -> S) {
     ended_tickets_are_the_history_of_their_keys(&new_store().await).await;
     a_closed_store_has_completed_all_commits(&new_store().await).await;
     limits_are_sufficient_for_one_command(&new_store().await);
-    extras::check(&new_store).await;
+    numbered::check(&new_store).await;
 }
 
 /// Commits changes with the call that the server uses, and waits for the result.
@@ -44,7 +44,11 @@ pub async fn acquire(store: &impl Store, shard: u32) -> (u64, Records) {
     (acquired.epoch, acquired.records)
 }
 
-/// Returns a ticket in which all fields are set.
+fn tickets_in(records: &Records) -> Vec<TicketRecord> {
+    records.tickets.iter().map(|loaded| loaded.record.clone()).collect()
+}
+
+/// Returns a ticket in which all fields are set, except for those of jobs and operators.
 fn ticket(number: u64, owner: &str) -> TicketRecord {
     let spec = LockSpec {
         key: "a/key".into(),
@@ -74,6 +78,7 @@ fn ticket(number: u64, owner: &str) -> TicketRecord {
         spec: Arc::clone(spec),
         attach_number: seconds / 3,
         ttl: Duration::from_secs(seconds),
+        holder_state: HolderState::Unstated,
     };
     TicketRecord {
         ticket: TicketId(number),
@@ -87,8 +92,11 @@ fn ticket(number: u64, owner: &str) -> TicketRecord {
             longest_lease: Duration::from_secs(number),
             previous_outcome: outcome("fine"),
             permit_slot: Some(4),
+            ..HoldRecord::default()
         })),
         seen_in: ActivePeriod(Duration::from_secs(number)),
+        job: None,
+        promotion: None,
     }
 }
 
@@ -105,6 +113,7 @@ fn end(number: u64) -> EndRecord {
         request_id: Some(RequestId([9; 16])),
         token: Some(Token(4)),
         end: EndReason::Refused(RefusedReason::WaitTimeout),
+        cause: None,
     }
 }
 
@@ -165,9 +174,10 @@ async fn committed_records_are_returned(store: &impl Store) {
     ];
     assert_eq!(commit(store, 0, epoch, changes).await, Ok(()));
     let (_, records) = acquire(store, 0).await;
-    assert_eq!(records.delays, [delay(13)]);
+    let delays = Vec::from_iter(records.delays.iter().map(|loaded| loaded.record.clone()));
+    assert_eq!(delays, [delay(13)]);
     assert_eq!(records.mark, mark);
-    assert_eq!(records.tickets, [ticket(11, "me")]);
+    assert_eq!(tickets_in(&records), [ticket(11, "me")]);
     assert_eq!(records.ends, [end(12)]);
     assert_eq!(records.outcomes, [pending("a/key", "done")]);
 }
@@ -185,16 +195,24 @@ async fn deleted_records_are_removed(store: &impl Store) {
     ];
     assert_eq!(commit(store, 0, epoch, puts).await, Ok(()));
     let deletes = vec![
-        Change::DeleteTicket(TicketId(11), TicketEnd::default()),
+        Change::DeleteTicket {
+            ticket: TicketId(11),
+            end: TicketEnd::default(),
+            cause: None,
+        },
         Change::DeleteEnd(12),
         Change::DeleteOutcome("a".into()),
-        Change::DeleteTicket(TicketId(999), TicketEnd::default()),
+        Change::DeleteTicket {
+            ticket: TicketId(999),
+            end: TicketEnd::default(),
+            cause: None,
+        },
         Change::DeleteEnd(999),
         Change::DeleteOutcome("none".into()),
     ];
     assert_eq!(commit(store, 0, epoch, deletes).await, Ok(()));
     let (_, records) = acquire(store, 0).await;
-    assert_eq!(records.tickets, [ticket(21, "you")]);
+    assert_eq!(tickets_in(&records), [ticket(21, "you")]);
     assert_eq!(records.ends, [end(22)]);
     assert_eq!(records.outcomes, [pending("b", "2")]);
 }
@@ -215,7 +233,7 @@ async fn the_earlier_writer_is_fenced(store: &impl Store) {
     let late = commit(store, 2, earlier, vec![put_ticket(11, "late")]).await;
     assert_eq!(late, Err(StoreError::Fenced));
     assert_eq!(commit(store, 2, later, vec![put_ticket(21, "now")]).await, Ok(()));
-    assert_eq!(acquire(store, 2).await.1.tickets, [ticket(21, "now")]);
+    assert_eq!(tickets_in(&acquire(store, 2).await.1), [ticket(21, "now")]);
 }
 
 /// Each shard has its own records and epochs.
@@ -224,8 +242,8 @@ async fn shards_are_independent(store: &impl Store) {
     let (two, _) = acquire(store, 3).await;
     assert_eq!(commit(store, 0, one, vec![put_ticket(11, "zero")]).await, Ok(()));
     assert_eq!(commit(store, 3, two, vec![put_ticket(11, "three")]).await, Ok(()));
-    assert_eq!(acquire(store, 0).await.1.tickets, [ticket(11, "zero")]);
-    assert_eq!(acquire(store, 3).await.1.tickets, [ticket(11, "three")]);
+    assert_eq!(tickets_in(&acquire(store, 0).await.1), [ticket(11, "zero")]);
+    assert_eq!(tickets_in(&acquire(store, 3).await.1), [ticket(11, "three")]);
 }
 
 /// If a commit contains several changes of a record, the last one is stored.
@@ -233,14 +251,22 @@ async fn last_change_of_a_record_is_stored(store: &impl Store) {
     let (epoch, _) = acquire(store, 0).await;
     let changes = vec![
         put_ticket(11, "first"),
-        Change::DeleteTicket(TicketId(11), TicketEnd::default()),
+        Change::DeleteTicket {
+            ticket: TicketId(11),
+            end: TicketEnd::default(),
+            cause: None,
+        },
         put_ticket(11, "second"),
         put_ticket(11, "third"),
         put_ticket(12, "gone"),
-        Change::DeleteTicket(TicketId(12), TicketEnd::default()),
+        Change::DeleteTicket {
+            ticket: TicketId(12),
+            end: TicketEnd::default(),
+            cause: None,
+        },
     ];
     assert_eq!(commit(store, 0, epoch, changes).await, Ok(()));
-    assert_eq!(acquire(store, 0).await.1.tickets, [ticket(11, "third")]);
+    assert_eq!(tickets_in(&acquire(store, 0).await.1), [ticket(11, "third")]);
 }
 
 /// The history contains the latest tickets that have ended, the latest first.
@@ -262,7 +288,11 @@ async fn ended_tickets_are_the_history_of_their_keys(store: &impl Store) {
     for (number, end) in [(11, &revoked), (21, &unlocked)] {
         let changes = vec![
             put_ticket(number, "me"),
-            Change::DeleteTicket(TicketId(number), end.clone()),
+            Change::DeleteTicket {
+                ticket: TicketId(number),
+                end: end.clone(),
+                cause: None,
+            },
         ];
         assert_eq!(commit(store, 0, epoch, changes).await, Ok(()));
     }

@@ -12,6 +12,7 @@ use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::output::Step;
 use ticketlock_core::record::Records;
+use ticketlock_core::recovery::Recovery;
 use ticketlock_core::types::{Mode, OnDisconnect, Stream, StreamId, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard};
 use ticketlock_proto::v1::{self, session_call::Call};
@@ -62,7 +63,7 @@ impl RequestHandler {
     fn new() -> Self {
         Self {
             limits: Limits::default(),
-            shard: Shard::recover(Config::default(), Records::default(), NOW),
+            shard: Shard::recover(Config::default(), Records::default(), Recovery::at(NOW)),
         }
     }
 

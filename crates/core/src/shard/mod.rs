@@ -226,7 +226,7 @@
 //! | `rules/jobs.rs` | skipping jobs | Q6, R2 to R4 |
 //! | `rules/protected_ids.rs` | renewing the protection of IDs, and rejecting new ones | R7 |
 //! | `rules/recover.rs` | rebuilding a shard from its records | T4 |
-//! | `rules/extras.rs` | revoke deadlines and other data persisted alongside the records | T4, T9 |
+//! | `rules/revokes.rs` | revoke deadlines | T9 |
 //! | `rules/unsynced.rs` | steps that need no fsync, and the pause after a power loss | S1 to S3 |
 //! | `operators/manual.rs` | manual holds | T8 |
 //! | `operators/freezes.rs` | freezes | F1, F2 |
@@ -271,7 +271,6 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -280,7 +279,8 @@ use slab::Slab;
 use crate::command::{Command, Reply};
 use crate::config::Config;
 use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength};
-use crate::record::{ActivePeriod, Change, HoldRecord};
+use crate::record::{ActivePeriod, Change};
+use crate::recovery::Loss;
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use state::freeze_index::Freezes;
 use state::hash_index::HashIndex;
@@ -358,17 +358,10 @@ pub struct Shard {
     now: Time,
     /// When the last stall was detected. Deadlines up to this time are not extended a second time (T1).
     stall_handled_until: Time,
-    /// True if grants of short leases are persisted as acked before the ack arrives (G8).
-    presumes_acks: bool,
     /// The sequence number of the next step to be released. It wraps around.
     oldest_pending_step: u32,
-    /// The longest lease that can be granted without waiting for an fsync, or `None` if every step is fsynced (S1).
-    unsynced_lease_max: Option<Duration>,
-    /// If the store may have lost steps, the `unsynced_lease_max` that was in effect for them. Otherwise `None` (S3).
-    lost_lease_max: Option<Duration>,
-    /// True after a rollback, in which the store can lose any kind of step, not only those that skipped their fsync
-    /// (S3).
-    is_rolled_back: bool,
+    /// What the store may have lost before the recovery (S3).
+    loss: Option<Loss>,
     /// When the grant pause ends. Nothing is granted while this is set (S2).
     pause_end: Option<Time>,
 }
@@ -520,16 +513,14 @@ impl Shard {
 
             ticket.is_dirty = false;
             ticket.is_stored = true;
-            let record = Box::new(ticket.record());
-
-            let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
-            let may_have_extras = ticket.job.is_some()
-                || ticket.promotion.is_some()
-                || record.hold.as_deref().is_some_and(has_hold_extras);
-            if may_have_extras {
-                self.write_extras(index, step);
-            } else if ticket.hold.is_some() && ticket.has_holder_states() {
-                ticket.write_holder_states(step);
+            let mut record = Box::new(ticket.record());
+            if !self.revokes.is_empty()
+                && let Some(hold) = &mut record.hold
+            {
+                hold.revoke = self
+                    .revokes
+                    .get(&hold.token)
+                    .map(|pending| Box::new(pending.revoke.clone()));
             }
 
             step.changes.push(Change::PutTicket(record));
@@ -556,7 +547,7 @@ impl Shard {
             "the shard has run out of ticket numbers and fencing tokens (the limit is 2^53)"
         );
         if self.counter > self.mark {
-            let ahead = match self.unsynced_lease_max {
+            let ahead = match self.config.unsynced_lease_max {
                 Some(_) => UNSYNCED_MARK_AHEAD,
                 None => MARK_AHEAD,
             };

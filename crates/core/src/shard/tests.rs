@@ -8,11 +8,12 @@ use core::time::Duration;
 use crate::command::{Command, LockRequest, Released, Reply, Unlock, UnlockReply};
 use crate::output::{Effect, Event, Step};
 use crate::record::Records;
+use crate::recovery::Recovery;
 use crate::types::{LockSpec, Mode, OnDisconnect, RequestId, SameOwner, Stream, StreamId, StreamKind, Time, Token};
 use crate::{Config, Shard};
 
 fn new_shard(now: Time) -> Shard {
-    Shard::recover(Config::default(), Records::default(), now)
+    Shard::recover(Config::default(), Records::default(), Recovery::at(now))
 }
 
 fn request(owner: &str, stream: u64, kind: StreamKind) -> LockRequest {

@@ -12,12 +12,13 @@ use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
 use ticketlock_core::job::{Run, RunLimits};
 use ticketlock_core::output::{Availability, Effect, Event, FinishedRun, KeyEvent, KeyEventKind};
-use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, Revoke, ShardExtras, TicketExtras};
+use ticketlock_core::record::{ActivePeriod, Change, NumberedRecord, Records, Revoke};
 use ticketlock_core::shard::{ManualChange, ManualHold};
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
-use ticketlock_core::{Config, Shard, Step};
+use ticketlock_core::{Config, Recovery, Shard, Step};
 
 use crate::step_report::StepReport;
+use crate::stored_records::StoredRecords;
 
 /// The time at which a new shard starts. It is greater than zero, because time spans can start before a recovery.
 pub const START: Time = Time(1 << 50);
@@ -32,13 +33,7 @@ type DeletedTickets = BTreeMap<TicketId, Option<Arc<Cause>>>;
 pub struct ShardHarness {
     pub shard: Shard,
     pub now: Time,
-    pub records: Records,
-    extras: BTreeMap<TicketId, TicketExtras>,
-    /// The extras with a record of their own, by its number.
-    pub extra_records: BTreeMap<u64, Extra>,
-    /// The causes of the remembered ends, by the numbers of their records.
-    causes_of_ends: BTreeMap<u64, Arc<Cause>>,
-    run_limits: RunLimits,
+    pub records: StoredRecords,
     /// The active time at which the times of each ticket and lock delay have started, by their number.
     starts: BTreeMap<u64, Duration>,
     delay_starts: BTreeMap<Token, Duration>,
@@ -76,13 +71,9 @@ impl ShardHarness {
     pub fn new(config: Config) -> Self {
         let now = START;
         Self {
-            shard: Shard::recover(config.clone(), Records::default(), now),
+            shard: Shard::recover(config.clone(), Records::default(), Recovery::at(now)),
             now,
-            records: Records::default(),
-            extras: BTreeMap::new(),
-            extra_records: BTreeMap::new(),
-            causes_of_ends: BTreeMap::new(),
-            run_limits: RunLimits::default(),
+            records: StoredRecords::default(),
             starts: BTreeMap::new(),
             delay_starts: BTreeMap::new(),
             downtime: Duration::ZERO,
@@ -108,8 +99,13 @@ impl ShardHarness {
     }
 
     pub fn change_run_limits(&mut self, change: impl FnOnce(&mut RunLimits)) {
-        change(&mut self.run_limits);
-        self.shard.set_run_limits(self.run_limits);
+        self.configure(|config| change(&mut config.run_limits));
+    }
+
+    /// Changes the configuration, which reloads the shard from its records.
+    pub fn configure(&mut self, change: impl FnOnce(&mut Config)) {
+        change(&mut self.config);
+        self.reload(|_| {});
     }
 
     pub fn import_runs(&mut self, runs: &[Arc<Run>]) {
@@ -230,27 +226,33 @@ impl ShardHarness {
 
     /// Simulates a restart of the server: all streams end, and the shard is recovered from its records.
     pub fn restart(&mut self) {
+        self.restart_with(|_| {});
+    }
+
+    /// Like [`restart`](Self::restart), but lets `change` set the circumstances of the recovery.
+    pub fn restart_with(&mut self, change: impl FnOnce(&mut Recovery)) {
         self.streams.clear();
         // Each active period starts later than the one before.
         self.now = self.now.after(Duration::from_nanos(1));
         self.records.periods.push(ActivePeriod(self.active_time()));
-        self.shard = Shard::recover(self.config.clone(), self.records.clone(), self.now);
+        self.reload(change);
+    }
 
-        let (mut extras, active) = (ShardExtras::default(), self.active_time());
-        extras.tickets.extend(self.extras.clone());
-        extras.records.extend(self.extra_records.values().cloned());
-        extras.causes_of_ends.extend(self.causes_of_ends.clone());
-        for record in self.records.tickets.iter().filter(|it| it.has_running_time()) {
-            let spent = active - self.starts[&record.ticket.0];
-            extras.spent_by_tickets.push((record.ticket, spent));
+    fn reload(&mut self, change: impl FnOnce(&mut Recovery)) {
+        let mut records = self.records.load();
+        for ticket in records.tickets.iter_mut().filter(|it| it.record.has_running_time()) {
+            ticket.spent = self.active_time() - self.starts[&ticket.record.ticket.0];
         }
-        for delay in &self.records.delays {
-            let spent = active - self.delay_starts[&delay.token];
-            extras.spent_by_delays.push((delay.key.clone(), delay.token, spent));
+        for delay in &mut records.delays {
+            delay.spent = self.active_time() - self.delay_starts[&delay.record.token];
         }
 
-        self.shard.set_run_limits(self.run_limits);
-        self.shard.restore_extras(extras, self.unix_time());
+        let mut recovery = Recovery {
+            unix_time: self.unix_time(),
+            ..Recovery::at(self.now)
+        };
+        change(&mut recovery);
+        self.shard = Shard::recover(self.config.clone(), records, recovery);
         self.shard.check_invariants();
     }
 
@@ -273,7 +275,7 @@ impl ShardHarness {
         );
         assert_eq!(self.shard.next_deadline(), None, "the shard still has a timer");
 
-        let Records {
+        let StoredRecords {
             tickets,
             ends,
             outcomes,
@@ -284,9 +286,9 @@ impl ShardHarness {
             tickets.is_empty() && ends.is_empty() && outcomes.is_empty() && delays.is_empty(),
             "the store still has a record"
         );
-        let has_members = |record: &Extra| matches!(record, Extra::PutMembers(..));
+        let has_members = |record: &NumberedRecord| matches!(record, NumberedRecord::Members(..));
         assert!(
-            !self.extra_records.values().any(has_members),
+            !self.records.numbered.values().any(has_members),
             "further members are left"
         );
     }
@@ -296,56 +298,21 @@ impl ShardHarness {
         self.needed_sync = step.needs_sync();
         let mut deleted = DeletedTickets::new();
         assert!(step.changes.len() < 4_000, "the step has too many changes");
-        let (changes, extras) = step.take_changes(step.changes.len());
 
-        let mut of_tickets = BTreeMap::new();
-        for (index, extra) in extras {
-            match extra {
-                Extra::Ticket(extras) => assert!(of_tickets.insert(index, extras).is_none()),
-                Extra::Delete(number) => assert!(self.extra_records.remove(&number).is_some()),
-                _ => match (
-                    self.extra_records
-                        .insert(extra.inserted_number().unwrap(), extra.clone()),
-                    extra,
-                ) {
-                    (None, _) => {}
-                    (Some(Extra::PutRun(earlier)), Extra::PutRun(run)) => {
-                        let is_renewal = run.token == earlier.token && run.days > earlier.days;
-                        assert!(is_renewal, "a run may only be overwritten on a later day (R7)");
-                    }
-                    (Some(earlier), _) => panic!("{earlier:?} was overwritten"),
-                },
-            }
-        }
-
-        for (index, change) in changes.into_iter().enumerate() {
+        for change in step.take_changes(step.changes.len()) {
             match &change {
-                Change::DeleteTicket(ticket, _) => {
-                    let cause = of_tickets.remove(&index).and_then(|extras| extras.cause);
-                    deleted.insert(*ticket, cause);
-                    self.extras.remove(ticket);
-                }
+                Change::DeleteTicket { ticket, cause, .. } => _ = deleted.insert(*ticket, cause.clone()),
                 Change::PutTicket(record) => {
-                    self.extras
-                        .insert(record.ticket, of_tickets.remove(&index).unwrap_or_default());
                     let mut earlier = self.records.tickets.iter().filter(|it| it.ticket == record.ticket);
                     if !earlier.any(|it| record.continues_times_of(it)) {
                         self.starts.insert(record.ticket.0, self.active_time());
                     }
                 }
-                Change::PutEnd(end) => {
-                    if let Some(cause) = of_tickets.remove(&index).and_then(|extras| extras.cause) {
-                        self.causes_of_ends.insert(end.number, cause);
-                    }
-                }
-                Change::DeleteEnd(number) => _ = self.causes_of_ends.remove(number),
                 Change::PutDelay(delay) => _ = self.delay_starts.insert(delay.token, self.active_time()),
                 _ => {}
             }
-            store_change(&mut self.records, change);
+            self.records.apply(change);
         }
-
-        assert!(of_tickets.is_empty(), "extras belong to a change that cannot have any");
         deleted
     }
 
@@ -414,7 +381,7 @@ impl ShardHarness {
         }
 
         self.shard.check_invariants();
-        self.check_extra_records();
+        self.check_numbered_records();
         let totals = self.shard.totals();
         assert_eq!(
             totals.holders + totals.waiters,
@@ -430,23 +397,24 @@ impl ShardHarness {
 
     /// Checks that the runs, skips, freezes and pools are those of the records, and that no other record outlives its
     /// member or hold.
-    fn check_extra_records(&self) {
-        let is_current = |record: &Extra| match record {
-            Extra::PutRun(run) => self.shard.runs_of(&run.spec.key).contains(run),
-            Extra::PutFreeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
-            Extra::PutPool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
-            Extra::PutRelease(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
-            Extra::PutSkip(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
-            Extra::PutSkip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
-            Extra::PutMembers(_, members) => self.has_hold_or_delay(members.token),
-            Extra::PutUnlock(_) => true,
-            _ => false,
+    fn check_numbered_records(&self) {
+        let is_current = |record: &NumberedRecord| match record {
+            NumberedRecord::Run(run) => self.shard.runs_of(&run.spec.key).contains(run),
+            NumberedRecord::Freeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
+            NumberedRecord::Pool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
+            NumberedRecord::Release(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
+            NumberedRecord::Skip(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
+            NumberedRecord::Skip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
+            NumberedRecord::Members(_, members) => self.has_hold_or_delay(members.token),
+            NumberedRecord::Unlock(_) => true,
         };
-        assert!(self.extra_records.values().all(is_current), "a record is outdated");
-        let records = self
-            .extra_records
-            .values()
-            .filter(|it| !matches!(it, Extra::PutRelease(..) | Extra::PutMembers(..) | Extra::PutUnlock(_)));
+        assert!(self.records.numbered.values().all(is_current), "a record is outdated");
+        let records = self.records.numbered.values().filter(|it| {
+            !matches!(
+                it,
+                NumberedRecord::Release(..) | NumberedRecord::Members(..) | NumberedRecord::Unlock(_)
+            )
+        });
         let of_jobs = self.runs().len() + self.shard.skips_below("").count() + self.shard.misses_below("").count();
         let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
@@ -484,38 +452,6 @@ impl ShardHarness {
             owner: owner.clone(),
             token,
         });
-    }
-}
-
-/// Applies a change to the records, as a store does.
-pub fn store_change(records: &mut Records, change: Change) {
-    match change {
-        Change::Mark(mark) => {
-            assert!(mark >= records.mark, "the mark decreases");
-            records.mark = mark;
-        }
-        Change::PutTicket(ticket) => {
-            records.tickets.retain(|record| record.ticket != ticket.ticket);
-            records.tickets.push(*ticket);
-        }
-        Change::DeleteTicket(ticket, _) => {
-            let before = records.tickets.len();
-            records.tickets.retain(|record| record.ticket != ticket);
-            assert!(records.tickets.len() < before, "the deleted ticket has no record");
-        }
-        Change::PutEnd(end) => records.ends.push(end),
-        Change::DeleteEnd(number) => records.ends.retain(|end| end.number != number),
-        Change::PutOutcome(outcome) => {
-            records.outcomes.retain(|record| record.key != outcome.key);
-            records.outcomes.push(outcome);
-        }
-        Change::DeleteOutcome(key) => records.outcomes.retain(|record| record.key != key),
-        Change::PutDelay(delay) => records.delays.push(delay),
-        Change::DeleteDelay(token) => {
-            let before = records.delays.len();
-            records.delays.retain(|delay| delay.token != token);
-            assert!(records.delays.len() < before, "the deleted lock delay has no record");
-        }
     }
 }
 

@@ -26,6 +26,7 @@ proptest! {
             ends_max,
             waiters_max,
             claims_max: 3,
+            presumes_acks,
             ..Config::default()
         });
         harness.change_run_limits(|limits| {
@@ -37,9 +38,6 @@ proptest! {
         });
 
         for (number, operation) in (1..).zip(&operations) {
-            if presumes_acks {
-                harness.shard.presume_acks();
-            }
             operation.run(&mut harness, number);
             for key in harness.shard.list("", None, 10, 10, harness.now) {
                 let has_record = harness.records.outcomes.iter().any(|outcome| outcome.key == key.key);

@@ -31,6 +31,7 @@ mod session_invariants;
 mod sessions;
 mod step_report;
 mod stored_leases;
+mod stored_records;
 mod survey;
 mod token_unlocks;
 mod turn_notices;

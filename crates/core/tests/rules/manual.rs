@@ -90,9 +90,8 @@ fn a_new_end_survives_a_restart() {
     take_by_hand(&mut harness, "k", "second", 9 * HOUR);
     assert!(!harness.change_manual_hold("k", ManualChange::Release(String::new())));
     assert_eq!(owners_after(&mut harness, 2 * HOUR), "[first] second");
-    harness.restart();
     let left = |spec: &LockSpec| spec.wait_timeout?.checked_sub(2 * HOUR);
-    harness.shard.restore_manual_ends(left);
+    harness.restart_with(|recovery| recovery.manual_time_left = left);
     assert_eq!(owners_after(&mut harness, 3 * HOUR - MOMENT), "[first] second");
     assert_eq!(owners_after(&mut harness, MOMENT), "[second]");
     assert!(harness.change_manual_hold("k", ManualChange::Release(String::new())));
@@ -105,9 +104,8 @@ fn the_downtime_of_the_server_counts() {
     let mut harness = ShardHarness::new(Config::default());
     take_by_hand(&mut harness, "k", "first", 4 * HOUR);
     assert_eq!(owners_after(&mut harness, HOUR), "[first]");
-    harness.restart();
     // By the wall clock, the server was down for two of the remaining three hours.
-    harness.shard.restore_manual_ends(|_| Some(HOUR));
+    harness.restart_with(|recovery| recovery.manual_time_left = |_| Some(HOUR));
     assert_eq!(owners_after(&mut harness, HOUR - MOMENT), "[first]");
     assert_eq!(owners_after(&mut harness, MOMENT), "");
 }
@@ -117,8 +115,7 @@ fn a_wall_clock_that_was_set_back_does_not_prolong_a_hold() {
     let mut harness = ShardHarness::new(Config::default());
     take_by_hand(&mut harness, "k", "first", 3 * HOUR);
     assert_eq!(owners_after(&mut harness, HOUR), "[first]");
-    harness.restart();
-    harness.shard.restore_manual_ends(|_| Some(1_000 * HOUR));
+    harness.restart_with(|recovery| recovery.manual_time_left = |_| Some(1_000 * HOUR));
     assert_eq!(owners_after(&mut harness, 2 * HOUR - MOMENT), "[first]");
     assert_eq!(owners_after(&mut harness, MOMENT), "");
 }

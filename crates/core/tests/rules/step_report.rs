@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ticketlock_core::output::{Effect, Event, Granted, KeyEvent, KeyView};
-use ticketlock_core::record::{Records, TicketRecord};
+use ticketlock_core::record::TicketRecord;
 use ticketlock_core::types::{StreamId, TicketId, Time};
 use ticketlock_core::{Shard, Step};
 
@@ -50,7 +50,7 @@ impl StepReport {
         }
     }
 
-    pub fn add_state(&mut self, shard: &Shard, records: &Records) {
+    pub fn add_state(&mut self, shard: &Shard, records: &crate::stored_records::StoredRecords) {
         self.keys = shard.list("", None, 1_000, 1_000, self.now);
         for record in &records.tickets {
             self.records.insert(record.ticket, record.clone());

@@ -7,12 +7,13 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
 use ticketlock_core::options::LockOptions;
-use ticketlock_core::record::{ActivePeriod, Change, Records};
+use ticketlock_core::record::{ActivePeriod, Change};
 use ticketlock_core::types::{LockSpec, OnDisconnect, SameOwner, StreamKind, Time, Token};
-use ticketlock_core::{Config, Shard, Step};
+use ticketlock_core::{Config, Recovery, Shard, Step};
 
-use crate::harness::{ShardHarness, request, request_id, store_change};
+use crate::harness::{ShardHarness, request, request_id};
 use crate::proptest_config;
+use crate::stored_records::StoredRecords;
 
 /// The lease of [`request`].
 const TTL: Duration = Duration::from_secs(30);
@@ -53,7 +54,7 @@ fn renewal(token: Token) -> Renew {
 
 fn presuming_harness() -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
-    harness.shard.presume_acks();
+    harness.configure(|config| config.presumes_acks = true);
     harness
 }
 
@@ -142,8 +143,8 @@ fn a_dead_waiter_does_not_block_a_key_for_long() {
 fn a_grant_that_was_stored_as_unacknowledged_needs_a_commit() {
     let mut harness = ShardHarness::new(Config::default());
     let token = hand_over(&mut harness, request(spec(2)));
+    harness.configure(|config| config.presumes_acks = true);
     harness.restart();
-    harness.shard.presume_acks();
     request_job(&mut harness, request(spec(2)), StreamKind::Session);
     assert_eq!(renew_at_once(&mut harness, token), None);
 }
@@ -230,7 +231,7 @@ impl SlowShard {
             }
             Action::Commit => {
                 for change in self.commits.pop_front().unwrap_or_default() {
-                    store_change(&mut harness.records, change);
+                    harness.records.apply(change);
                 }
                 harness.shard.release(&mut self.pending, || now, drop);
             }
@@ -238,7 +239,6 @@ impl SlowShard {
             Action::Restart => {
                 harness.now = now.after(SECOND);
                 harness.shard = recover(&mut harness.records, harness.now);
-                harness.shard.presume_acks();
                 self.pending = Step::default();
                 self.commits.clear();
             }
@@ -247,7 +247,7 @@ impl SlowShard {
 
     fn apply(&mut self, command: Command) {
         self.harness.shard.apply(command, self.harness.now, &mut self.pending);
-        let (changes, _extras) = self.pending.take_changes(self.pending.changes.len());
+        let changes = self.pending.take_changes(self.pending.changes.len());
         self.commits.push_back(changes);
     }
 
@@ -258,7 +258,7 @@ impl SlowShard {
         for stored in 0..=self.commits.len() {
             let mut records = self.harness.records.clone();
             for change in self.commits.iter().take(stored).flatten() {
-                store_change(&mut records, change.clone());
+                records.apply(change.clone());
             }
 
             let mut shard = recover(&mut records, now);
@@ -271,9 +271,13 @@ impl SlowShard {
 }
 
 /// Starts a server without any downtime.
-fn recover(records: &mut Records, now: Time) -> Shard {
+fn recover(records: &mut StoredRecords, now: Time) -> Shard {
     records.periods.push(ActivePeriod(now.since(Time::default())));
-    Shard::recover(Config::default(), records.clone(), now)
+    let config = Config {
+        presumes_acks: true,
+        ..Config::default()
+    };
+    Shard::recover(config, records.load(), Recovery::at(now))
 }
 
 fn holder(shard: &Shard, now: Time) -> Option<Token> {

@@ -166,8 +166,11 @@ fn each_claim_has_its_own_state_and_its_own_unlock() {
 
 #[test]
 fn only_the_detach_needs_a_sync() {
-    let (mut harness, first) = held();
-    harness.shard.set_unsynced_lease_max(TTL);
+    let mut harness = ShardHarness::new(Config {
+        unsynced_lease_max: Some(TTL),
+        ..Config::default()
+    });
+    let first = take(&mut harness, request("ann", 1));
     check_released(&mut harness, by_holder(first, 1), 0);
     let token = take(&mut harness, request("ann", 2));
     assert!(!harness.needed_sync);
@@ -193,7 +196,7 @@ fn a_holder_learns_of_another_unlock_for_longer_than_its_lease() {
     assert_eq!(send(&mut harness, resumed.clone(), StreamKind::Plain), not_held);
 
     harness.advance(SECOND, |_, _, _| {});
-    assert!(harness.extra_records.is_empty());
+    assert!(harness.records.numbered.is_empty());
     assert_eq!(send(&mut harness, resumed, StreamKind::Session), not_held);
 }
 
@@ -220,7 +223,7 @@ fn own_unlocks_and_clients_that_state_nothing_leave_no_record() {
     let token = take(&mut harness, silent);
     check_released(&mut harness, by_token(token), 0);
     assert_eq!(check_late(&mut harness, by_token(token)), None);
-    assert!(harness.extra_records.is_empty());
+    assert!(harness.records.numbered.is_empty());
 }
 
 #[test]
@@ -237,6 +240,6 @@ fn a_full_memory_first_forgets_the_unlocks_of_detached_locks() {
         check_released(&mut harness, by_command(token, id), 0);
     }
 
-    assert_eq!(harness.extra_records.len(), 3);
+    assert_eq!(harness.records.numbered.len(), 3);
     assert_eq!(check_late(&mut harness, by_holder(first, 1)), Some(true));
 }

@@ -7,6 +7,7 @@ use ticketlock_core::command::{Command, LockRequest, Unlock};
 use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::{Effect, Event, Step};
 use ticketlock_core::record::Records;
+use ticketlock_core::recovery::Recovery;
 use ticketlock_core::session::ClientSession;
 use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, RequestId, Stream, StreamId, StreamKind, Time};
 use ticketlock_core::{Config, Shard};
@@ -37,7 +38,7 @@ impl Key {
     fn with_requests(count: u64, change: impl Fn(u64, &mut LockRequest)) -> Self {
         let now = Time(0);
         let mut key = Self {
-            shard: Shard::recover(Config::default(), Records::default(), now),
+            shard: Shard::recover(Config::default(), Records::default(), Recovery::at(now)),
             now,
             sessions: Vec::new(),
         };

@@ -8,6 +8,7 @@ use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply, Unlock};
 use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::{Availability, Event, Refused};
+use ticketlock_core::recovery::{GrantPause, Loss};
 use ticketlock_core::types::{LockSpec, OnDisconnect, RefusedReason, SameOwner, StreamKind, Token};
 
 use crate::harness::{ShardHarness, request, request_id};
@@ -19,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns a shard that has reserved its first tokens.
 fn harness() -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
-    harness.shard.set_unsynced_lease_max(BOUND);
+    harness.configure(|config| config.unsynced_lease_max = Some(BOUND));
     let first = request(LockSpec {
         key: "other".into(),
         ..spec(0)
@@ -78,9 +79,12 @@ fn needs_sync(harness: &mut ShardHarness, command: Command) -> bool {
 
 /// Restarts the shard after a power loss that may have removed its latest steps.
 fn lose_power(harness: &mut ShardHarness) {
-    harness.restart();
-    harness.shard.set_unsynced_lease_max(BOUND);
-    harness.shard.pause_after_loss(BOUND, harness.now.after(BOUND));
+    harness.restart_with(|recovery| {
+        recovery.pause = Some(GrantPause {
+            end: recovery.now.after(BOUND),
+            loss: Loss::Unsynced { lease_max: BOUND },
+        });
+    });
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Goal: every record survives an encode/decode round trip.
 
 use prost::Message as _;
-use ticketlock_core::record::ActivePeriod;
+use ticketlock_core::control::Promotion;
+use ticketlock_core::record::{ActivePeriod, Revoke};
 use ticketlock_core::types::{OutcomeStatus, SameOwner, TicketId, Token};
 
 use super::*;
@@ -37,6 +38,26 @@ fn ticket(claims: u8, text: &Arc<str>, outcome: &Outcome) -> TicketRecord {
         spec,
         attach_number: u64::MAX,
         ttl: LONG,
+        holder_state: HolderState::Detached,
+    };
+
+    let revoke = Revoke {
+        token: Token(u64::MAX),
+        by: Arc::clone(text),
+        message: Arc::clone(text),
+        within: LONG,
+        unix_time: LONG,
+    };
+    let job = Job {
+        once: Some(Arc::clone(text)),
+        sequence: Some(u64::MAX),
+    };
+    let promotion = Promotion {
+        number: u64::MAX,
+        key: Arc::clone(text),
+        ticket: TicketId(u64::MAX),
+        owner: Arc::clone(text),
+        notice: Notice::new(Arc::clone(text), Arc::clone(text)),
     };
 
     let first = spec(0);
@@ -52,8 +73,13 @@ fn ticket(claims: u8, text: &Arc<str>, outcome: &Outcome) -> TicketRecord {
             longest_lease: LONG,
             previous_outcome: outcome.clone(),
             permit_slot: Some(u32::MAX),
+            outcome_last_ticket: Some(u64::MAX),
+            job_outcome: Some(Box::new(outcome.clone())),
+            revoke: Some(Box::new(revoke)),
         })),
         seen_in: ActivePeriod(LONG),
+        job: Some(Arc::new(job)),
+        promotion: Some(Arc::new(promotion)),
     }
 }
 
@@ -187,9 +213,10 @@ fn wire_change(kind: Option<WireChangeKind>) -> WireChange {
 /// Asserts that decoding `wire` and encoding it again produces the same message.
 fn check_round_trip(wire: &WireChange) {
     let stored = wire.encode_length_delimited_to_vec();
-    let (shard, change, notes) = decode_change(&mut stored.as_slice()).expect("a readable change");
+    let decoded = decode_change(&mut stored.as_slice()).expect("a readable change");
+    let (shard, change, times) = decoded.expect("not a no-op");
     let mut written = Vec::new();
-    encode_record(shard, &change, &notes, &mut written);
+    encode_change(shard, &change, times, &mut written);
     let again = WireChange::decode_length_delimited(written.as_slice()).expect("a message");
     assert_eq!(again, *wire);
 }
@@ -235,8 +262,12 @@ fn every_field_is_written() {
             key: "key".into(),
         }),
         job_outcome: Some(wire_outcome()),
+        cause: None,
+        holder_states: vec![2],
+    };
+    let of_end = WireExtras {
         cause: wire_causes().into_iter().next(),
-        holder_states: vec![0, 1, 2],
+        ..WireExtras::default()
     };
     check_round_trip(&WireChange {
         since: 2,
@@ -246,6 +277,7 @@ fn every_field_is_written() {
     });
     check_round_trip(&WireChange {
         end: Some(wire_ticket_end()),
+        extras: Some(Box::new(of_end)),
         ..wire_change(Some(WireChangeKind::DeleteTicket(2)))
     });
 
@@ -404,14 +436,15 @@ fn the_estimated_size_is_an_upper_bound() {
             Change::Mark(u64::MAX),
             Change::PutTicket(Box::new(ticket(1, &text, &outcome))),
             Change::PutTicket(Box::new(ticket(200, &text, &outcome))),
-            Change::DeleteTicket(
-                TicketId(u64::MAX),
-                TicketEnd {
+            Change::DeleteTicket {
+                ticket: TicketId(u64::MAX),
+                end: TicketEnd {
                     lasted: LONG,
                     reason: Some(end.clone()),
                     outcome: outcome.clone(),
                 },
-            ),
+                cause: None,
+            },
             Change::PutEnd(EndRecord {
                 number: u64::MAX,
                 key: key(),
@@ -419,6 +452,7 @@ fn the_estimated_size_is_an_upper_bound() {
                 request_id: Some(RequestId([1; 16])),
                 token: Some(token),
                 end,
+                cause: None,
             }),
             Change::PutOutcome(OutcomeRecord {
                 key: key(),
@@ -436,15 +470,14 @@ fn the_estimated_size_is_an_upper_bound() {
                 started_in: ActivePeriod(LONG),
             }),
         ];
-        let notes = TicketNotes {
+        let times = StartTimes {
             since: u32::MAX,
             times_since: Some(u64::MAX),
-            extras: None,
         };
 
         for (number, change) in changes.iter().enumerate() {
             let (size, estimate) = (
-                encode_change(u32::MAX, change, &notes, &mut Vec::new()),
+                encode_change(u32::MAX, change, times, &mut Vec::new()),
                 change_bytes(change),
             );
             assert!(size <= estimate, "change {number} has {size} bytes, not {estimate}");

@@ -7,7 +7,8 @@ use fastrand::Rng;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, Extra, HoldRecord, TicketEnd, TicketRecord, TokenUnlock,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, HoldRecord, HolderState, NumberedRecord, TicketEnd, TicketRecord,
+    TokenUnlock,
 };
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, Mode, Outcome, TicketId, Token};
@@ -63,7 +64,11 @@ fn random_commit(rng: &mut Rng, shard: u32, mark: u64) -> EncodedChanges {
 
     let change = match rng.u8(..6) {
         0 => Change::Mark(mark),
-        1 => Change::DeleteTicket(TicketId(number), TicketEnd::default()),
+        1 => Change::DeleteTicket {
+            ticket: TicketId(number),
+            end: TicketEnd::default(),
+            cause: None,
+        },
         2 => Change::DeleteDelay(Token(number)),
         3 => Change::PutDelay(DelayRecord {
             token: Token(number),
@@ -77,26 +82,28 @@ fn random_commit(rng: &mut Rng, shard: u32, mark: u64) -> EncodedChanges {
         _ => Change::PutTicket(Box::new(ticket(number, &spec, ttl, rng.bool()))),
     };
 
-    let extra = match rng.u8(..6) {
-        0 => Extra::Delete(number),
-        1 => Extra::PutFreeze(number, Arc::default()),
+    let record = match rng.u8(..6) {
+        0 => return EncodedChanges::new(shard, vec![change, Change::DeleteNumbered(number)]),
+        1 => NumberedRecord::Freeze(number, Arc::default()),
         2 => {
-            let mut unlock = TokenUnlock::default();
-            unlock.token = Token(number);
-            Extra::PutUnlock(Arc::new(unlock))
+            let unlock = TokenUnlock {
+                token: Token(number),
+                ..TokenUnlock::default()
+            };
+            NumberedRecord::Unlock(Arc::new(unlock))
         }
         3 => {
             let mut skip = Skip::new(spec, Arc::default(), Arc::new(Cause::Paused));
             skip.number = number;
-            Extra::PutSkip(Arc::new(skip))
+            NumberedRecord::Skip(Arc::new(skip))
         }
         _ => {
             let mut run = Run::new(spec, Arc::default(), TicketEnd::default());
             run.number = number;
-            Extra::PutRun(Arc::new(run))
+            NumberedRecord::Run(Arc::new(run))
         }
     };
-    EncodedChanges::new(shard, vec![change], vec![(0, extra)])
+    EncodedChanges::new(shard, vec![change, Change::PutNumbered(record)])
 }
 
 fn ticket(number: u64, spec: &Arc<LockSpec>, ttl: Duration, is_held: bool) -> TicketRecord {
@@ -104,6 +111,7 @@ fn ticket(number: u64, spec: &Arc<LockSpec>, ttl: Duration, is_held: bool) -> Ti
         spec: Arc::clone(spec),
         attach_number: 0,
         ttl,
+        holder_state: HolderState::Unstated,
     };
     let hold = HoldRecord {
         token: Token(number),
@@ -111,6 +119,7 @@ fn ticket(number: u64, spec: &Arc<LockSpec>, ttl: Duration, is_held: bool) -> Ti
         longest_lease: Duration::ZERO,
         previous_outcome: Outcome::default(),
         permit_slot: None,
+        ..HoldRecord::default()
     };
     TicketRecord {
         ticket: TicketId(number),
@@ -120,6 +129,8 @@ fn ticket(number: u64, spec: &Arc<LockSpec>, ttl: Duration, is_held: bool) -> Ti
         claims: [claim].into(),
         hold: is_held.then(|| Box::new(hold)),
         seen_in: ActivePeriod::default(),
+        job: None,
+        promotion: None,
     }
 }
 
@@ -216,7 +227,7 @@ fn an_intact_journal_yields_the_records_of_its_writer() {
 
         assert_eq!(loaded.jobs.times, written.jobs.times, "seed {seed}");
         for shard in 0..SHARDS {
-            let records = |live: &LiveRecords| (format!("{:?}", live.records(shard)), live.extras(shard).records);
+            let records = |live: &LiveRecords| format!("{:?}", live.records(shard));
             assert!(records(&loaded) == records(&written), "seed {seed}, shard {shard}");
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ticketlock_core::command::{Command, LockRequest, Reply, Unlock, UnlockReply};
 use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::record::Records;
+use ticketlock_core::recovery::Recovery;
 use ticketlock_core::types::{LockSpec, OnDisconnect, RequestId, Stream, StreamId, StreamKind, Time, Token};
 use ticketlock_core::{Config, Shard, Step};
 
@@ -64,7 +65,7 @@ pub struct Load {
 impl Load {
     fn new() -> Self {
         Self {
-            shard: Shard::recover(Config::default(), Records::default(), Time(1)),
+            shard: Shard::recover(Config::default(), Records::default(), Recovery::at(Time(1))),
             steps: Step::default(),
             now: Time(1),
             key: Arc::from("images/hot"),
@@ -173,7 +174,7 @@ impl Load {
 
     /// Releases the effects of a step, and stores the token of a grant.
     fn release(&mut self) {
-        self.steps.drain_changes();
+        self.steps.changes.clear();
         let (now, token) = (self.now, &mut self.token);
         self.shard.release(
             &mut self.steps,

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use crate::cause::Cause;
 use crate::control::{ActiveFreeze, Scope};
-use crate::record::Extra;
+use crate::record::NumberedRecord;
 use crate::shard::{Shard, Step};
 use crate::types::Time;
 
@@ -60,7 +60,7 @@ impl Shard {
 
             for (scope, active) in added {
                 let number = shard.next_number(step);
-                shard.write_extra_records([Extra::PutFreeze(number, Arc::clone(&active.freeze))], step);
+                step.put_record(NumberedRecord::Freeze(number, Arc::clone(&active.freeze)));
                 shard.freezes.insert(number, active.clone());
                 changed.push(scope.clone());
             }
@@ -81,17 +81,15 @@ impl Shard {
     /// `on_freezes_changed`.
     fn remove_freezes(&mut self, step: &mut Step, mut is_over: impl FnMut(&ActiveFreeze) -> bool) -> Vec<Scope> {
         let mut scopes = Vec::new();
-        let mut deleted = Vec::new();
         for (scope, stored) in &self.freezes.all {
             if is_over(&stored.active) {
                 scopes.push(scope.clone());
-                deleted.push(Extra::Delete(stored.number));
+                step.delete_record(stored.number);
             }
         }
         for scope in &scopes {
             self.freezes.all.remove(scope);
         }
-        self.write_extra_records(deleted, step);
         scopes
     }
 

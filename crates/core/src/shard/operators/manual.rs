@@ -69,11 +69,11 @@ impl Shard {
         })
     }
 
-    /// Restores the expiry of manual holds (T8). Call this directly after [`Shard::recover`].
+    /// Restores the expiry of recovered manual holds (T8).
     ///
     /// `left` returns a hold's remaining time according to the wall clock, which accounts for downtime. The wall clock
     /// may be wrong, so it never extends a hold.
-    pub fn restore_manual_ends(&mut self, left: impl Fn(&LockSpec) -> Option<Duration>) {
+    pub(crate) fn restore_manual_ends(&mut self, left: impl Fn(&LockSpec) -> Option<Duration>) {
         let indexes: Vec<TicketIndex> = self.manual_tickets.iter().copied().collect();
         for index in indexes {
             if let Some(left) = left(&self.tickets[index].spec) {

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::command::Refusal;
 use crate::control::{FurtherMembers, MemberRelease, POOL_CAPACITY, Pool};
-use crate::record::Extra;
+use crate::record::NumberedRecord;
 use crate::shard::state::pool_state::{PoolState, StoredMembers};
 use crate::shard::state::{KeyIndex, Occupancy};
 use crate::shard::{Shard, Step};
@@ -116,7 +116,7 @@ impl Shard {
             "internal error: the pool has too few free members for a granted request"
         );
         let number = self.next_number(step);
-        self.write_extra_records([Extra::PutMembers(number, Arc::clone(&members))], step);
+        step.put_record(NumberedRecord::Members(number, Arc::clone(&members)));
         self.add_further_members(number, members);
     }
 
@@ -137,7 +137,7 @@ impl Shard {
             return;
         }
         if let Some(StoredMembers { number, key, members }) = self.further_members.remove(&token) {
-            self.write_extra_records([Extra::Delete(number)], step);
+            step.delete_record(number);
             for &slot in &members.slots {
                 self.release_slot(key, slot, step);
             }
@@ -171,10 +171,11 @@ impl Shard {
         let number = self.next_number(step);
         let key = Arc::clone(&self.keys[key].name);
         let Some(state) = self.pools.get_mut(&key) else { return };
-        let earlier = state.releases.insert(slot, number).map(Extra::Delete);
+        if let Some(earlier) = state.releases.insert(slot, number) {
+            step.delete_record(earlier);
+        }
         state.mark_free(slot);
-        let release = Extra::PutRelease(number, MemberRelease { key, slot });
-        self.write_extra_records(earlier.into_iter().chain([release]), step);
+        step.put_record(NumberedRecord::Release(number, Arc::new(MemberRelease { key, slot })));
     }
 
     /// Returns the name of the pool member in this slot, if the key has a pool.

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::control::{MEMBERS_MAX, Member, Notice, POOL_TEXT_BYTES_MAX, Pool, PoolChange, PoolRefusal};
-use crate::record::Extra;
+use crate::record::NumberedRecord;
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::pool_state::PoolState;
 use crate::shard::{Shard, Step};
@@ -118,7 +118,6 @@ impl Shard {
     /// Stores or removes a key's pool. A slot whose member is unchanged keeps the record of its latest release (M3).
     pub(crate) fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
         let mut releases = BTreeMap::new();
-        let mut extras = Vec::new();
         if let Some(earlier) = self.pools.remove(key) {
             for (slot, number) in earlier.releases {
                 let earlier_member = earlier.pool.member_at(slot);
@@ -126,19 +125,17 @@ impl Shard {
                 if earlier_member.map(|member| &member.name) == new_member.map(|member| &member.name) {
                     releases.insert(slot, number);
                 } else {
-                    extras.push(Extra::Delete(number));
+                    step.delete_record(number);
                 }
             }
-            extras.push(Extra::Delete(earlier.number));
+            step.delete_record(earlier.number);
         }
 
         if let Some(pool) = pool {
             let number = self.next_number(step);
-            extras.push(Extra::PutPool(number, Arc::clone(&pool)));
+            step.put_record(NumberedRecord::Pool(number, Arc::clone(&pool)));
             self.add_pool(number, pool, releases);
         }
-
-        self.write_extra_records(extras, step);
     }
 
     /// Adds a new or recovered pool. `number` is its record number, and `releases` maps each slot to the record number

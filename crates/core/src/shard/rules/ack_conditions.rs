@@ -56,7 +56,7 @@ impl Shard {
             is_short: ticket.is_short(),
             is_simple: ticket.is_simple(),
             is_responsive: ticket.is_responsive(now, self.config.ack_timeout),
-            is_store_shared: !self.presumes_acks,
+            is_store_shared: !self.config.presumes_acks,
         })
     }
 }

@@ -432,7 +432,11 @@ impl Shard {
         }
 
         if ticket.is_stored {
-            step.push_end(Change::DeleteTicket(ticket.id, end), cause);
+            step.changes.push(Change::DeleteTicket {
+                ticket: ticket.id,
+                end,
+                cause: cause.cloned(),
+            });
         }
 
         // The box is kept for reuse, so it must stop counting towards the client's number of tickets.

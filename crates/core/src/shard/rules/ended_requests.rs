@@ -51,14 +51,15 @@ impl Shard {
             request_id: id,
             token,
             end: end.clone(),
+            cause: cause.cloned(),
         };
 
-        step.push_end(Change::PutEnd(record.clone()), cause);
-        self.index_end(record, cause.cloned(), step.now);
+        step.changes.push(Change::PutEnd(record.clone()));
+        self.index_end(record, step.now);
     }
 
     /// Indexes a new or recovered result, so that retries can find it until `request_memory` from now.
-    pub(crate) fn index_end(&mut self, record: EndRecord, cause: Option<Arc<Cause>>, now: Time) {
+    pub(crate) fn index_end(&mut self, record: EndRecord, now: Time) {
         if record.request_id.is_some() {
             let identity = self.identity(&record.key, &record.owner, record.request_id);
             self.ended_requests.insert(identity.hash, record.number);
@@ -68,11 +69,7 @@ impl Shard {
         }
 
         let forget_at = now.after(self.config.request_memory);
-        let end = RememberedEnd {
-            record,
-            cause,
-            forget_at,
-        };
+        let end = RememberedEnd { record, forget_at };
         self.ends.insert(end.record.number, end);
     }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::cause::{Cause, Winner, WinnerState};
 use crate::job::{Job, Run, Skip};
 use crate::output::Refused;
-use crate::record::Extra;
+use crate::record::NumberedRecord;
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, RefusedReason, Time};
@@ -184,13 +184,12 @@ impl Shard {
 
         let skip = Arc::new(skip);
         memory.insert(Arc::clone(&skip));
-        let mut extras = Vec::from([Extra::PutSkip(skip)]);
+        step.put_record(NumberedRecord::Skip(skip));
         for _ in 0..EVICTIONS_PER_INSERT_MAX {
             if let Some(number) = memory.remove_excess(&key, self.runs.limits().keys_max) {
-                extras.push(Extra::Delete(number));
+                step.delete_record(number);
             }
         }
-        self.write_extra_records(extras, step);
     }
 }
 

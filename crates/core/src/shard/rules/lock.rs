@@ -41,11 +41,11 @@ impl Shard {
             return Ok(Some(self.tickets[index].id));
         }
 
-        if let Some(RememberedEnd { record, cause, .. }) = self.find_end(identity) {
+        if let Some(RememberedEnd { record, .. }) = self.find_end(identity) {
             let token = record.token.unwrap_or_default();
             let event = match record.end.clone() {
                 EndReason::Lost(reason) => Event::Lost { token, reason },
-                EndReason::Refused(reason) => Event::Refused(Refused::because(reason, cause.clone())),
+                EndReason::Refused(reason) => Event::Refused(Refused::because(reason, record.cause.clone())),
             };
             push_final_event(request, event, step);
             return Ok(None);

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use crate::cause::{Cause, Miss};
 use crate::command::LockRequest;
 use crate::job::Skip;
-use crate::record::{EndReason, Extra, TicketEnd};
+use crate::record::{EndReason, TicketEnd};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, RefusedReason};
@@ -82,7 +82,7 @@ impl Shard {
     pub(crate) fn delete_earlier_miss(&mut self, spec: &LockSpec, step: &mut Step) {
         if let Some(number) = self.misses.of_request(spec).map(|earlier| earlier.number) {
             self.misses.remove(number);
-            self.write_extra_records([Extra::Delete(number)], step);
+            step.delete_record(number);
         }
     }
 }

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use crate::command::Refusal;
 use crate::job::{Job, Run};
-use crate::record::Extra;
+use crate::record::NumberedRecord;
 use crate::shard::{Shard, Step};
 
 impl Shard {
@@ -45,6 +45,6 @@ impl Shard {
             ..run.clone()
         });
         self.runs.insert(Arc::clone(&run), self.unix_seconds);
-        self.write_extra_records([Extra::PutRun(run)], step);
+        step.put_record(NumberedRecord::Run(run));
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Leases restart in full, minus any complete active periods in which the client sent nothing, so that repeated server
 //! restarts cannot keep a dead client's lock alive. Other durations, such as `max_hold` and wait timeouts, must not
-//! restart. They are initialized in the same way, and `extras` then deducts the elapsed time that the store has
+//! restart. They are initialized in the same way, and then backdated by the elapsed time that the store has
 //! recorded. Requests that depend on a stream are kept for `recovery_grace`. If only the shard restarted and not the
 //! server, their streams are still open and are reattached with `Command::Reattach`.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -17,8 +18,12 @@ use slab::Slab;
 
 use crate::command::Reattach;
 use crate::config::Config;
+use crate::control::ActiveFreeze;
 use crate::options::LockOptions;
-use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, HolderState, Records, TicketRecord};
+use crate::record::{
+    ActivePeriod, ClaimRecord, HoldRecord, LoadedDelay, LoadedTicket, NumberedRecord, Records, TicketRecord,
+};
+use crate::recovery::Recovery;
 use crate::shard::state::ack::Ack;
 use crate::shard::state::freeze_index::Freezes;
 use crate::shard::state::hash_index::HashIndex;
@@ -27,21 +32,71 @@ use crate::shard::state::skip_memory::SkipMemory;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::TimerHeap;
 use crate::shard::state::unlock_memory::UnlockMemory;
-use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, UNSORTED_KEYS, Wait};
+use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, TicketIndex, UNSORTED_KEYS, Wait};
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
+use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, Time};
 
 impl Shard {
-    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set. Call
-    /// [`Shard::restore_extras`] next, because freezes, pools and runs are not part of the records.
+    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
     ///
     /// # Panics
     /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number
     /// exceeds the mark.
     #[must_use]
-    pub fn recover(config: Config, mut records: Records, now: Time) -> Self {
+    pub fn recover(config: Config, mut records: Records, recovery: Recovery) -> Self {
+        let now = recovery.now;
+        let mut shard = Self::empty(config, &records, now);
+
+        // Returns the start time for the lease and timeouts of a client that was last seen in `period`. It is backdated
+        // by the complete active periods since then.
+        let start_of = |period| now.before(time_between(&records.periods, period));
+        // Restore holders first, in token order, and then waiters in queue order.
+        records.tickets.sort_by_key(|loaded| match &loaded.record.hold {
+            Some(hold) => (0, hold.token.0),
+            None => (1, loaded.record.order),
+        });
+        for loaded in records.tickets {
+            let index = shard.recover_ticket(&loaded.record, start_of(loaded.record.seen_in));
+            shard.resume_ticket(index, loaded, recovery.unix_time);
+        }
+
+        for record in records.outcomes {
+            if let Some(key) = shard.find_key(&record.key) {
+                shard.keys[key].outcome = Some(PendingOutcome {
+                    outcome: record.outcome,
+                    last_ticket: record.last_ticket,
+                });
+            }
+        }
+        for delay in records.delays {
+            let start = start_of(delay.record.started_in);
+            shard.recover_lock_delay(delay, start);
+        }
+
+        records.ends.sort_by_key(|end| end.number);
+        for end in records.ends {
+            shard.index_end(end, now);
+        }
+
+        shard.recover_numbered(records.numbered, recovery.unix_time);
+        shard.restore_manual_ends(recovery.manual_time_left);
+        if let Some(pause) = recovery.pause {
+            shard.start_pause(pause);
+        }
+
+        // A key may have waiters but no holder, so add every key to the grant backlog, which the next steps process.
+        for (index, key) in &mut shard.keys {
+            key.is_in_backlog = true;
+            shard.grant_backlog.push_back(index);
+        }
+
+        shard
+    }
+
+    /// Creates a shard that has the counter and the active period of `records`, and nothing else.
+    fn empty(config: Config, records: &Records, now: Time) -> Self {
         let hasher = || FixedState::with_seed(config.hash_seed);
-        let mut shard = Self {
+        Self {
             keys_by_name: HashIndex::default(),
             sorted_keys: BTreeMap::new(),
             unsorted_keys: [None; UNSORTED_KEYS],
@@ -68,7 +123,7 @@ impl Shard {
             holds: TicketList::default(),
             manual_tickets: BTreeSet::new(),
             revokes: BTreeMap::new(),
-            runs: RunMemory::default(),
+            runs: RunMemory::new(config.run_limits),
             skips: SkipMemory::default(),
             misses: SkipMemory::default(),
             further_members: BTreeMap::new(),
@@ -78,66 +133,11 @@ impl Shard {
             unix_seconds: 0,
             now,
             stall_handled_until: now,
-            presumes_acks: false,
             // Start just below the wraparound, so that tests exercise it.
             oldest_pending_step: u32::MAX - 8,
-            unsynced_lease_max: None,
-            lost_lease_max: None,
-            is_rolled_back: false,
+            loss: None,
             pause_end: None,
             config,
-        };
-
-        // Returns the start time for the lease and timeouts of a client that was last seen in `period`. It is backdated
-        // by the complete active periods since then.
-        let start_of = |period| now.before(time_between(&records.periods, period));
-        // Restore holders first, in token order, and then waiters in queue order.
-        records.tickets.sort_by_key(|record| match &record.hold {
-            Some(hold) => (0, hold.token.0),
-            None => (1, record.order),
-        });
-        for record in records.tickets {
-            shard.recover_ticket(&record, start_of(record.seen_in));
-        }
-
-        for record in records.outcomes {
-            if let Some(key) = shard.find_key(&record.key) {
-                shard.keys[key].outcome = Some(PendingOutcome {
-                    outcome: record.outcome,
-                    last_ticket: record.last_ticket,
-                });
-            }
-        }
-        for delay in records.delays {
-            let key = shard.get_or_create_key(&delay.key);
-            let start = start_of(delay.started_in);
-            shard.add_lock_delay(key, delay, start);
-        }
-
-        records.ends.sort_by_key(|end| end.number);
-        for end in records.ends {
-            shard.index_end(end, None, now);
-        }
-
-        // A key may have waiters but no holder, so add every key to the grant backlog, which the next steps process.
-        for (index, key) in &mut shard.keys {
-            key.is_in_backlog = true;
-            shard.grant_backlog.push_back(index);
-        }
-
-        shard
-    }
-
-    /// Sets how long a recovered ticket has been holding its lock or waiting. Views and events report this duration,
-    /// but no lease or timeout depends on it.
-    pub fn set_age(&mut self, ticket: TicketId, age: Duration) {
-        if let Some(&index) = self.tickets_by_number.get(&ticket.0) {
-            let ticket = &mut *self.tickets[index];
-            let since = match &mut ticket.hold {
-                Some(hold) => &mut hold.since,
-                None => &mut ticket.wait.since,
-            };
-            *since = self.now.before(age).min(*since);
         }
     }
 
@@ -165,7 +165,7 @@ impl Shard {
     }
 
     /// Restores a ticket as a holder or waiter of its key. Its lease and timeouts are measured from `start`.
-    fn recover_ticket(&mut self, record: &TicketRecord, start: Time) {
+    fn recover_ticket(&mut self, record: &TicketRecord, start: Time) -> TicketIndex {
         assert!(
             record.ticket.0 <= self.mark && record.order <= self.mark,
             "internal error: a recovered ticket number exceeds the reserved range"
@@ -242,6 +242,94 @@ impl Shard {
         }
 
         self.arm_ticket_timer(index, self.now);
+        index
+    }
+
+    /// Restores a recovered ticket's job, promotion and pending revoke, and applies the times that the store measured.
+    fn resume_ticket(&mut self, index: TicketIndex, loaded: LoadedTicket, unix_time: Duration) {
+        let LoadedTicket { record, age, spent } = loaded;
+        self.adopt_job(index, record.job.as_ref());
+        if let Some(promotion) = record.promotion {
+            self.set_promotion(index, promotion);
+        }
+        if let Some(hold) = record.hold
+            && let Some(revoke) = hold.revoke
+            && revoke.token == hold.token
+        {
+            self.restore_revoke(index, *revoke, unix_time);
+        }
+
+        let ticket = &mut *self.tickets[index];
+        let since = match &mut ticket.hold {
+            Some(hold) => &mut hold.since,
+            None => &mut ticket.wait.since,
+        };
+        *since = self.now.before(age).min(*since);
+        if !spent.is_zero() {
+            self.backdate_ticket(index, self.now.before(spent));
+        }
+    }
+
+    /// Backdates a recovered ticket's `min_hold` and `max_hold`, or its wait timeout, to count from `start` (T4).
+    /// Capping the lease is safe, because no lease was promised beyond the real end of `max_hold`.
+    fn backdate_ticket(&mut self, index: TicketIndex, start: Time) {
+        let ticket = &mut *self.tickets[index];
+        let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |span| start.after(span));
+        if let Some(hold) = &mut ticket.hold
+            && !ticket.spec.is_manual
+        {
+            hold.min_hold_end = hold.min_hold_end.min(start.after(ticket.spec.min_hold));
+            for end in [&mut hold.max_hold_end, &mut hold.lease_end, &mut hold.promised_end] {
+                *end = end_of(ticket.spec.max_hold).min(*end);
+            }
+        } else {
+            ticket.wait.timeout_at = ticket.wait.timeout_at.min(end_of(ticket.spec.wait_timeout));
+        }
+
+        self.arm_ticket_timer(index, self.now);
+    }
+
+    /// Restores a lock delay that counts from `start`, or from earlier if the store has measured more time (T4).
+    fn recover_lock_delay(&mut self, delay: LoadedDelay, start: Time) {
+        let LoadedDelay { record, spent } = delay;
+        let key = self.get_or_create_key(&record.key);
+        // A delay that is over ends now. A deadline in the past would look like a stalled server (T1).
+        let start = start.min(self.now.before(spent)).max(self.now.before(record.duration));
+        self.add_lock_delay(key, record, start);
+    }
+
+    /// Restores the runs, freezes, pools and other numbered records. They arrive in any order, so pools are added last,
+    /// once the use of their members is known.
+    fn recover_numbered(&mut self, records: Vec<NumberedRecord>, unix_time: Duration) {
+        let mut pools = Vec::new();
+        let mut runs = Vec::new();
+        // For each key, the record number of each slot's latest release.
+        let mut releases: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
+        for record in records {
+            match record {
+                NumberedRecord::Run(run) => runs.push(run),
+                NumberedRecord::Skip(skip) if skip.is_miss() => self.misses.insert(skip),
+                NumberedRecord::Skip(skip) => self.skips.insert(skip),
+                NumberedRecord::Unlock(unlock) => self.index_unlock(unlock),
+                NumberedRecord::Members(number, members) => self.add_further_members(number, members),
+                NumberedRecord::Freeze(number, freeze) => {
+                    let active = ActiveFreeze::new(freeze, unix_time, self.now);
+                    self.freezes.insert(number, active);
+                }
+                NumberedRecord::Pool(number, pool) => pools.push((number, pool)),
+                NumberedRecord::Release(number, release) => {
+                    let of_key = releases.entry(Arc::clone(&release.key)).or_default();
+                    of_key.insert(release.slot, number);
+                }
+            }
+        }
+
+        self.runs.restore(runs, unix_time.as_secs());
+        self.freezes.update_index();
+        for (number, pool) in pools {
+            let releases = releases.remove(&pool.key).unwrap_or_default();
+            self.add_pool(number, pool, releases);
+        }
     }
 
     /// Restores a claim, initially without a stream. The claim is kept until `recovery_grace`, its own grace period and
@@ -266,7 +354,7 @@ impl Shard {
             events: EventOptions::default(),
             kept_until,
             options: LockOptions::default(),
-            holder_state: HolderState::Unstated,
+            holder_state: record.holder_state,
         }
     }
 
@@ -279,6 +367,7 @@ impl Shard {
         let lease_end = start.after(ticket.ttl.max(record.longest_lease)).min(max_hold_end);
         let is_manual = ticket.spec.is_manual;
         let has_outcome = record.unacked && record.previous_outcome != Outcome::default();
+        let default_last_ticket = has_outcome.then(|| record.token.0.saturating_sub(1));
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
 
         Hold {
@@ -291,7 +380,8 @@ impl Shard {
             max_hold_end,
             ack: Ack::after_recovery(record.unacked, start.after(ack_time)),
             previous_outcome: record.previous_outcome.clone(),
-            outcome_last_ticket: has_outcome.then(|| record.token.0.saturating_sub(1)),
+            outcome_last_ticket: record.outcome_last_ticket.or(default_last_ticket),
+            job_outcome: record.job_outcome.clone(),
             permit_slot: record.permit_slot,
             recovered: !is_manual,
             ..Hold::default()

@@ -59,9 +59,9 @@ impl Shard {
             self.start_lease(ticket, ttl, now);
         }
 
-        // Free buffers that grew during a burst, and drop any extras that the caller did not take.
+        // Free buffers that grew during a burst.
         let is_large = steps.effects.capacity().max(steps.changes.capacity()) > KEPT_CAPACITY_MAX;
-        if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {
+        if steps.lengths.is_empty() && is_large {
             *steps = Step::default();
         }
     }

@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 
 use crate::command::Unlock;
 use crate::control::Notice;
-use crate::job::{Interruption, Job, JobRecord, Run, RunLimits};
+use crate::job::{Interruption, Job, JobRecord, Run};
 use crate::output::{Effect, FinishedRun};
-use crate::record::{Extra, TicketEnd};
+use crate::record::{NumberedRecord, TicketEnd};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{Outcome, OutcomeStatus};
@@ -18,12 +18,6 @@ use crate::types::{Outcome, OutcomeStatus};
 const EVICTIONS_PER_INSERT_MAX: usize = 2;
 
 impl Shard {
-    /// Sets this shard's limits for the run history. If a limit is lowered, excess runs are evicted gradually as new
-    /// runs are recorded.
-    pub fn set_run_limits(&mut self, limits: RunLimits) {
-        self.runs.set_limits(limits);
-    }
-
     /// Returns true if any waiter or holder is a job. If so, call [`Shard::set_unix_seconds`] before each step. Also
     /// call it before applying a job request.
     #[must_use]
@@ -208,9 +202,10 @@ impl Shard {
     pub(crate) fn put_run(&mut self, mut run: Run, step: &mut Step) -> Arc<Run> {
         run.number = self.next_number(step);
         let run = Arc::new(run);
-        let replaced = self.runs.insert(Arc::clone(&run), self.unix_seconds);
-        let deleted = replaced.map(|earlier| Extra::Delete(earlier.number));
-        self.write_extra_records(deleted.into_iter().chain([Extra::PutRun(Arc::clone(&run))]), step);
+        if let Some(replaced) = self.runs.insert(Arc::clone(&run), self.unix_seconds) {
+            step.delete_record(replaced.number);
+        }
+        step.put_record(NumberedRecord::Run(Arc::clone(&run)));
         run
     }
 
@@ -234,7 +229,9 @@ impl Shard {
             forgotten.extend(runs);
         }
 
-        self.write_extra_records(forgotten.iter().map(|run| Extra::Delete(run.number)), step);
+        for run in forgotten {
+            step.delete_record(run.number);
+        }
     }
 
     /// Flags a key's latest run to show that earlier runs have been evicted.

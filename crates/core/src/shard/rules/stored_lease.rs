@@ -11,11 +11,6 @@ use crate::shard::{Shard, Step};
 use crate::types::Time;
 
 impl Shard {
-    /// From now on, persists short grants as already acknowledged, so that the actual ack changes no record (G8).
-    pub fn presume_acks(&mut self) {
-        self.presumes_acks = true;
-    }
-
     /// Renews a lease without producing a step, and returns the remaining lease, which can be sent to the client
     /// immediately (T10). If it returns `None`, nothing has changed, and the renewal must be applied as a command.
     /// `pending` must contain all unreleased steps.

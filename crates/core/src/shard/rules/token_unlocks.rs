@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use crate::command::{LockRequest, Released, Renew, Unlock, UnlockReply};
 use crate::output::{Event, Refused};
-use crate::record::{Extra, HolderState, TicketExtras, TokenUnlock};
+use crate::record::{HolderState, NumberedRecord, TokenUnlock};
 use crate::shard::state::{Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
@@ -92,7 +92,7 @@ impl Shard {
         if self.token_unlocks.len() >= self.config.ends_max {
             self.forget_next_unlock(step);
         }
-        self.write_extra_records([Extra::PutUnlock(Arc::clone(&record))], step);
+        step.put_record(NumberedRecord::Unlock(Arc::clone(&record)));
         self.index_unlock(record);
     }
 
@@ -113,7 +113,7 @@ impl Shard {
 
     fn forget_next_unlock(&mut self, step: &mut Step) {
         if let Some(Token(number)) = self.token_unlocks.remove_next() {
-            self.write_extra_records([Extra::Delete(number)], step);
+            step.delete_record(number);
         }
     }
 
@@ -176,23 +176,6 @@ fn fail(outcome: &mut Outcome, note: &str) {
 }
 
 impl Ticket {
-    #[inline]
-    pub(crate) fn has_holder_states(&self) -> bool {
-        self.claims
-            .iter()
-            .any(|claim| claim.holder_state != HolderState::Unstated)
-    }
-
-    /// A fast path of [`Shard::write_extras`] for the common case: a hold whose only extras are its holder states.
-    #[inline]
-    pub(crate) fn write_holder_states(&self, step: &mut Step) {
-        let mut extras = TicketExtras::default();
-        for claim in &self.claims {
-            extras.holder_states.push(claim.holder_state);
-        }
-        step.extras.push((step.changes.len(), Extra::Ticket(extras)));
-    }
-
     fn is_at_work(&self, claim_index: usize) -> bool {
         match self.claims[claim_index].holder_state {
             HolderState::AtWork => true,

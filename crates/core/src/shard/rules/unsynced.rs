@@ -9,24 +9,20 @@ use core::time::Duration;
 
 use crate::command::LockRequest;
 use crate::options::LockOptions;
-use crate::record::{Change, EndReason, Extra, TicketExtras};
+use crate::record::{Change, EndReason, HoldRecord, TicketRecord};
+use crate::recovery::{GrantPause, Loss};
 use crate::shard::state::{Claim, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, OnDisconnect, Outcome, RefusedReason, SameOwner, Time, Token};
 
 impl Shard {
-    /// Allows leases of up to `bound` to be granted before their fsync. [`Step::needs_sync`] then identifies the steps
-    /// that must still wait for it (S1).
-    pub fn set_unsynced_lease_max(&mut self, bound: Duration) {
-        self.unsynced_lease_max = Some(bound);
-    }
-
-    /// Pauses grants until `until`, after a recovery from a store that may have lost unsynced steps (S2). Call this
-    /// after [`Shard::restore_extras`]. `bound` is the unsynced lease limit with which the store was written, and
-    /// `until` must be at least `bound` after the loss.
-    pub fn pause_after_loss(&mut self, bound: Duration, until: Time) {
-        self.lost_lease_max = Some(bound);
-        self.pause_end = Some(until);
+    /// Pauses grants after a recovery from a store that may have lost locks (S2). All records must be restored by now.
+    pub(crate) fn start_pause(&mut self, pause: GrantPause) {
+        self.pause_end = Some(pause.end);
+        if pause.loss == Loss::Restore {
+            return;
+        }
+        self.loss = Some(pause.loss);
 
         let in_doubt = Vec::from_iter(self.tickets_in_doubt());
         for index in in_doubt {
@@ -42,19 +38,6 @@ impl Shard {
                 pending.outcome = Outcome::default();
             }
         }
-    }
-
-    /// Like [`Shard::pause_after_loss`], but for a store rollback, which can lose any kind of step. All lost leases
-    /// must have expired by `until`.
-    pub fn pause_after_rollback(&mut self, until: Time) {
-        self.is_rolled_back = true;
-        self.pause_after_loss(Duration::MAX, until);
-    }
-
-    /// Pauses grants until `until`, after a restore from a backup that may lack later grants. The restored
-    /// tickets are not in doubt: the operator chose to return to them.
-    pub fn pause_after_restore(&mut self, until: Time) {
-        self.pause_end = Some(until);
     }
 
     /// Ends the grant pause early, once no holder of a lost grant is still at work. Tickets remain in doubt (S3).
@@ -79,7 +62,7 @@ impl Shard {
     #[must_use]
     #[inline]
     pub fn would_confirm_doubt(&self, request: &LockRequest) -> bool {
-        if self.lost_lease_max.is_none() || request.attach_only {
+        if self.loss.is_none() || request.attach_only {
             return false;
         }
         let spec = &request.spec;
@@ -100,7 +83,7 @@ impl Shard {
     /// Returns true if the store may have lost this holder's unlock or this waiter's grant.
     #[inline]
     pub(crate) fn is_in_doubt(&self, index: TicketIndex) -> bool {
-        let Some(bound) = self.lost_lease_max else {
+        let Some(loss) = self.loss else {
             return false;
         };
         let ticket = &self.tickets[index];
@@ -108,7 +91,11 @@ impl Shard {
         if ticket.seen_in == self.period || ticket.spec.is_manual {
             return false;
         }
-        self.is_rolled_back || self.is_safe_to_lose(index, bound)
+        match loss {
+            Loss::Restore => false,
+            Loss::Unsynced { lease_max } => self.is_safe_to_lose(index, lease_max),
+            Loss::Rollback => true,
+        }
     }
 
     /// Returns the time left in the grant pause, or `None` if grants are not paused.
@@ -132,7 +119,7 @@ impl Shard {
     /// Makes the current step wait for fsync, unless changes to this ticket are safe to lose.
     #[inline]
     pub(crate) fn sync_unless_safe_to_lose(&self, index: TicketIndex, step: &mut Step) {
-        if let Some(bound) = self.unsynced_lease_max
+        if let Some(bound) = self.config.unsynced_lease_max
             && !self.is_safe_to_lose(index, bound)
         {
             step.needs_sync = true;
@@ -142,19 +129,14 @@ impl Shard {
     /// Makes the current step wait for fsync, if the store uses background fsync.
     #[inline]
     pub(crate) fn sync_step(&self, step: &mut Step) {
-        step.needs_sync = self.unsynced_lease_max.is_some();
+        step.needs_sync = self.config.unsynced_lease_max.is_some();
     }
 
     /// Makes the current step wait for fsync, unless all of its changes are safe to lose. `first` is the index of its
     /// first change in `step.changes`.
     #[inline]
     pub(crate) fn sync_unless_changes_safe_to_lose(&self, first: usize, step: &mut Step) {
-        if self.unsynced_lease_max.is_none() {
-            return;
-        }
-        let mut extras = step.extras.iter().rev().take_while(|(index, _)| *index >= first);
-        let has_non_transient_extra = extras.any(|(_, extra)| !is_transient_extra(extra));
-        if has_non_transient_extra || !step.changes[first..].iter().all(is_transient_change) {
+        if self.config.unsynced_lease_max.is_some() && !step.changes[first..].iter().all(is_transient_change) {
             step.needs_sync = true;
         }
     }
@@ -215,14 +197,19 @@ fn is_transient_spec(spec: &LockSpec, grace_max: Duration) -> bool {
     !has_long_grace && lock_delay.is_zero() && min_hold.is_zero() && !newest && !is_manual
 }
 
-/// Returns true if a change is safe to lose. Tickets are checked separately by `sync_unless_safe_to_lose`, because
-/// their records contain no stream information.
+/// Returns true if a change is safe to lose. Tickets are also checked by `sync_unless_safe_to_lose`, because their
+/// records contain no stream information.
 fn is_transient_change(change: &Change) -> bool {
     match change {
-        Change::PutTicket(_) | Change::PutOutcome(_) | Change::DeleteOutcome(_) | Change::DeleteEnd(_) => true,
-        Change::DeleteTicket(_, end) => end.reason.as_ref().is_none_or(is_transient_end),
-        Change::PutEnd(record) => is_transient_end(&record.end),
-        Change::Mark(_) | Change::PutDelay(_) | Change::DeleteDelay(_) => false,
+        Change::PutOutcome(_) | Change::DeleteOutcome(_) | Change::DeleteEnd(_) => true,
+        Change::PutTicket(record) => is_transient_record(record),
+        Change::DeleteTicket { end, cause, .. } => cause.is_none() && end.reason.as_ref().is_none_or(is_transient_end),
+        Change::PutEnd(record) => record.cause.is_none() && is_transient_end(&record.end),
+        Change::Mark(_)
+        | Change::PutDelay(_)
+        | Change::DeleteDelay(_)
+        | Change::PutNumbered(_)
+        | Change::DeleteNumbered(_) => false,
     }
 }
 
@@ -235,13 +222,33 @@ fn is_transient_end(end: &EndReason) -> bool {
     )
 }
 
-fn is_transient_extra(extra: &Extra) -> bool {
-    let Extra::Ticket(extras) = extra else { return false };
-    let harmless = TicketExtras {
-        outcome_last_ticket: extras.outcome_last_ticket,
+fn is_transient_record(record: &TicketRecord) -> bool {
+    // Destructure exhaustively, so that a new field cannot be overlooked.
+    let TicketRecord {
+        job,
+        promotion,
+        hold,
+        ticket: _,
+        order: _,
+        spec: _,
+        ttl: _,
         // A detach forces its own fsync in `renew_and_detach`.
-        holder_states: extras.holder_states.clone(),
-        ..TicketExtras::default()
-    };
-    *extras == harmless
+        claims: _,
+        seen_in: _,
+    } = record;
+    job.is_none() && promotion.is_none() && hold.as_deref().is_none_or(is_transient_hold)
+}
+
+fn is_transient_hold(hold: &HoldRecord) -> bool {
+    let HoldRecord {
+        job_outcome,
+        revoke,
+        token: _,
+        unacked: _,
+        longest_lease: _,
+        previous_outcome: _,
+        permit_slot: _,
+        outcome_last_ticket: _,
+    } = hold;
+    job_outcome.is_none() && revoke.is_none()
 }

@@ -24,7 +24,6 @@ use core::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::cause::Cause;
 use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::LockOptions;
@@ -143,7 +142,6 @@ pub(crate) struct PendingOutcome {
 #[derive(Debug)]
 pub(crate) struct RememberedEnd {
     pub record: EndRecord,
-    pub cause: Option<Arc<Cause>>,
     pub forget_at: Time,
 }
 
@@ -356,17 +354,20 @@ impl Ticket {
 
     #[inline]
     pub(crate) fn record(&self) -> TicketRecord {
+        let is_held = self.hold.is_some();
         TicketRecord {
             ticket: self.id,
             order: self.order,
             spec: self.spec.clone(),
             ttl: self.ttl,
             claims: match &*self.claims {
-                [claim] => [claim.record()].into(),
-                claims => claims.iter().map(Claim::record).collect(),
+                [claim] => [claim.record(is_held)].into(),
+                claims => claims.iter().map(|claim| claim.record(is_held)).collect(),
             },
             hold: self.hold.as_ref().map(|hold| Box::new(hold.record())),
             seen_in: self.seen_in,
+            job: self.job.clone(),
+            promotion: self.promotion.clone(),
         }
     }
 
@@ -405,11 +406,16 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    fn record(&self) -> ClaimRecord {
+    fn record(&self, is_held: bool) -> ClaimRecord {
         ClaimRecord {
             spec: self.spec.clone(),
             attach_number: self.attach_number,
             ttl: self.ttl,
+            holder_state: if is_held {
+                self.holder_state
+            } else {
+                HolderState::Unstated
+            },
         }
     }
 
@@ -513,13 +519,22 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
+    /// Returns the record without its `revoke`, which the shard keeps.
     fn record(&self) -> HoldRecord {
+        let unacked = self.ack.is_stored_as_unacked();
+        let may_pass_on = unacked && self.previous_outcome != Outcome::default();
         HoldRecord {
             token: self.token,
-            unacked: self.ack.is_stored_as_unacked(),
+            unacked,
             longest_lease: self.longest_lease,
             previous_outcome: self.previous_outcome.clone(),
             permit_slot: self.permit_slot,
+            // Recovery defaults to the token minus one, so that value need not be persisted.
+            outcome_last_ticket: self
+                .outcome_last_ticket
+                .filter(|last| may_pass_on && last + 1 != self.token.0),
+            job_outcome: self.job_outcome.clone(),
+            revoke: None,
         }
     }
 }

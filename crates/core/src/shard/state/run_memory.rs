@@ -40,13 +40,15 @@ struct Budgets {
 }
 
 impl RunMemory {
-    pub(crate) fn limits(&self) -> RunLimits {
-        self.limits
+    pub(crate) fn new(limits: RunLimits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
     }
 
-    pub(crate) fn set_limits(&mut self, limits: RunLimits) {
-        self.limits = limits;
-        self.budgets = self.count_budgets();
+    pub(crate) fn limits(&self) -> RunLimits {
+        self.limits
     }
 
     pub(crate) fn of_key(&self, key: &str) -> &KeyRuns {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Refusal, Reply, TryReply};
 use ticketlock_core::job::{DaysOfUse, Forget, RunLimits};
-use ticketlock_core::record::Extra;
+use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::types::{LockSpec, OutcomeStatus};
 
 use super::{once, run_as, succeed};
@@ -226,8 +226,8 @@ fn ids_without_days_are_protected_until_the_first_passes() {
         harness.wall_clock += DAY / 10;
         pass(&mut harness, "k", id..id + 1);
     }
-    for record in harness.extra_records.values_mut() {
-        if let Extra::PutRun(run) = record {
+    for record in harness.records.numbered.values_mut() {
+        if let NumberedRecord::Run(run) = record {
             Arc::make_mut(run).days = DaysOfUse::default();
         }
     }

@@ -8,7 +8,6 @@
 //! By default, a test covers eight days with a tenth of the names, jobs and limits. With `TICKETLOCK_TEST_ALL_JOBS`, it
 //! covers six weeks at full size, which takes minutes without `--release`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +15,14 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use ticketlock_core::command::{Command, Reply, TryReply, Unlock};
 use ticketlock_core::job::RunLimits;
-use ticketlock_core::record::{Extra, Records, ShardExtras};
+use ticketlock_core::record::{Change, Records};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, Time};
-use ticketlock_core::{Config, Shard, Step};
+use ticketlock_core::{Config, Recovery, Shard, Step};
 
 use super::once;
-use crate::harness::{request, store_change};
+use crate::harness::request;
+use crate::stored_records::StoredRecords;
 
 const SHARDS: u32 = 32;
 const DAY: u64 = 24 * 60 * 60;
@@ -37,8 +37,7 @@ const PASS_START: u64 = DAY - 5 * 60;
 struct StoredShard {
     shard: Shard,
     limits: RunLimits,
-    records: Records,
-    extras: BTreeMap<u64, Extra>,
+    records: StoredRecords,
     unix_seconds: u64,
     /// How often the record of a run was written again.
     rewrites: usize,
@@ -53,10 +52,9 @@ impl StoredShard {
         limits.protected_per_key_max /= divisor;
         limits.protected_max /= divisor;
         Self {
-            shard: Shard::recover(Config::default(), Records::default(), Time::default()),
+            shard: Shard::recover(Config::default(), Records::default(), Recovery::at(Time::default())),
             limits,
-            records: Records::default(),
-            extras: BTreeMap::new(),
+            records: StoredRecords::default(),
             unix_seconds: START,
             rewrites: 0,
         }
@@ -68,12 +66,15 @@ impl StoredShard {
 
     fn restart(&mut self) {
         self.shard.check_invariants();
-        let mut extras = ShardExtras::default();
-        extras.records.extend(self.extras.values().cloned());
-        self.shard = Shard::recover(Config::default(), self.records.clone(), self.now());
-        self.shard.set_run_limits(self.limits);
-        self.shard
-            .restore_extras(extras, Duration::from_secs(self.unix_seconds));
+        let config = Config {
+            run_limits: self.limits,
+            ..Config::default()
+        };
+        let recovery = Recovery {
+            unix_time: Duration::from_secs(self.unix_seconds),
+            ..Recovery::at(self.now())
+        };
+        self.shard = Shard::recover(config, self.records.load(), recovery);
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -82,16 +83,11 @@ impl StoredShard {
         self.shard.set_unix_seconds(self.unix_seconds);
         let reply = self.shard.apply(command, now, &mut step);
 
-        let (changes, extras) = step.take_changes(step.changes.len());
-        for change in changes {
-            store_change(&mut self.records, change);
-        }
-        for (_, extra) in extras {
-            if let Extra::Delete(number) = extra {
-                self.extras.remove(&number);
-            } else if let Some(number) = extra.inserted_number() {
-                self.rewrites += usize::from(self.extras.insert(number, extra).is_some());
+        for change in step.take_changes(step.changes.len()) {
+            if let Change::PutNumbered(record) = &change {
+                self.rewrites += usize::from(self.records.numbered.contains_key(&record.number()));
             }
+            self.records.apply(change);
         }
         self.shard.release(&mut step, || now, drop);
         reply

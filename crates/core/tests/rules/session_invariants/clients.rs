@@ -105,7 +105,10 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(config: Config, presumes_acks: bool) -> Self {
-        let mut harness = ShardHarness::new(config);
+        let mut harness = ShardHarness::new(Config {
+            presumes_acks,
+            ..config
+        });
         harness.reports = Some(Vec::new());
         Self {
             harness,
@@ -116,11 +119,6 @@ impl Clients {
     }
 
     pub fn run(&mut self, operation: &SessionOperation, number: u64) {
-        // A restart resets this setting.
-        if self.judge.presumes_acks {
-            self.harness.shard.presume_acks();
-        }
-
         match *operation {
             SessionOperation::Lock {
                 client,

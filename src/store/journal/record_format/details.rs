@@ -1,5 +1,5 @@
-//! Decodes the messages that become an [`Extra`]: runs, skips, freezes, pools and other data for which the released
-//! record types have no field.
+//! Decodes the messages about jobs and operator actions: the numbered records, the causes, and the fields of a ticket
+//! that the format keeps in `WireExtras`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
-use ticketlock_core::record::{Extra, Revoke, TicketExtras, TokenUnlock};
+use ticketlock_core::record::{NumberedRecord, Revoke, TicketRecord, TokenUnlock};
 use ticketlock_core::types::{TicketId, Token};
 
 use super::{
@@ -19,29 +19,28 @@ use crate::store::journal::messages::{
     WirePool, WirePromotion, WireRelease, WireRevoke, WireRun, WireSkip, WireUnlock, WireWinner,
 };
 
-pub(super) fn release_from_wire(wire: WireRelease) -> Extra {
+pub(super) fn release_from_wire(wire: WireRelease) -> NumberedRecord {
     let WireRelease { number, key, slot } = wire;
-    let mut release = MemberRelease::default();
-    release.key = key.into();
-    release.slot = slot;
-    Extra::PutRelease(number, release)
+    let release = MemberRelease { key: key.into(), slot };
+    NumberedRecord::Release(number, Arc::new(release))
 }
 
-pub(super) fn further_members_from_wire(wire: WireFurtherMembers) -> Extra {
+pub(super) fn further_members_from_wire(wire: WireFurtherMembers) -> NumberedRecord {
     let WireFurtherMembers {
         number,
         key,
         token,
         slots,
     } = wire;
-    let mut members = FurtherMembers::default();
-    members.key = key.into();
-    members.token = Token(token);
-    members.slots = slots;
-    Extra::PutMembers(number, Arc::new(members))
+    let members = FurtherMembers {
+        key: key.into(),
+        token: Token(token),
+        slots,
+    };
+    NumberedRecord::Members(number, Arc::new(members))
 }
 
-pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<Extra, Unreadable> {
+pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<NumberedRecord, Unreadable> {
     let WireUnlock {
         key,
         owner,
@@ -53,16 +52,17 @@ pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<Extra, Unreadable> {
         was_outcome_required,
     } = wire;
 
-    let mut unlock = TokenUnlock::default();
-    unlock.key = key.into();
-    unlock.owner = owner.into();
-    unlock.request_id = request_id_from_wire(&request_id)?;
-    unlock.token = Token(token);
-    unlock.unlock_id = request_id_from_wire(&unlock_id)?;
-    unlock.was_at_work = was_at_work;
-    unlock.was_outcome_required = was_outcome_required;
-    unlock.kept_for = Duration::from_nanos(kept_for);
-    Ok(Extra::PutUnlock(Arc::new(unlock)))
+    let unlock = TokenUnlock {
+        key: key.into(),
+        owner: owner.into(),
+        request_id: request_id_from_wire(&request_id)?,
+        token: Token(token),
+        unlock_id: request_id_from_wire(&unlock_id)?,
+        was_at_work,
+        was_outcome_required,
+        kept_for: Duration::from_nanos(kept_for),
+    };
+    Ok(NumberedRecord::Unlock(Arc::new(unlock)))
 }
 
 pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
@@ -76,12 +76,13 @@ pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
         part_of,
     } = wire;
 
-    let mut freeze = Freeze::default();
-    freeze.scope = Scope::new(prefix, is_exact);
-    freeze.notice = notice.map(notice_from_wire).unwrap_or_default();
-    freeze.duration = Duration::from_nanos(duration);
-    freeze.unix_time = Duration::from_nanos(unix_time);
-    freeze.part_of = part_of.map(Into::into);
+    let freeze = Freeze {
+        scope: Scope::new(prefix, is_exact),
+        notice: notice.map(notice_from_wire).unwrap_or_default(),
+        duration: Duration::from_nanos(duration),
+        unix_time: Duration::from_nanos(unix_time),
+        part_of: part_of.map(Into::into),
+    };
     Arc::new(freeze)
 }
 
@@ -90,7 +91,7 @@ fn notice_from_wire(wire: WireNotice) -> Notice {
     Notice::new(by, reason)
 }
 
-pub(super) fn pool_from_wire(wire: WirePool) -> Extra {
+pub(super) fn pool_from_wire(wire: WirePool) -> NumberedRecord {
     let WirePool {
         number,
         key,
@@ -99,13 +100,14 @@ pub(super) fn pool_from_wire(wire: WirePool) -> Extra {
         members,
         removed_while_out,
     } = wire;
-    let mut pool = Pool::default();
-    pool.key = key.into();
-    pool.is_numbered = is_numbered;
-    pool.notice = notice.map(notice_from_wire).unwrap_or_default();
-    pool.members = members.into_iter().map(member_from_wire).collect();
-    pool.removed_while_out = removed_while_out.into_iter().map(member_from_wire).collect();
-    Extra::PutPool(number, Arc::new(pool))
+    let pool = Pool {
+        key: key.into(),
+        is_numbered,
+        notice: notice.map(notice_from_wire).unwrap_or_default(),
+        members: members.into_iter().map(member_from_wire).collect(),
+        removed_while_out: removed_while_out.into_iter().map(member_from_wire).collect(),
+    };
+    NumberedRecord::Pool(number, Arc::new(pool))
 }
 
 fn member_from_wire(wire: WireMember) -> Member {
@@ -115,15 +117,15 @@ fn member_from_wire(wire: WireMember) -> Member {
         out,
         is_removed,
     } = wire;
-    let mut member = Member::default();
-    member.name = name.into();
-    member.slot = slot;
-    member.out = out.map(notice_from_wire);
-    member.is_removed = is_removed;
-    member
+    Member {
+        name: name.into(),
+        slot,
+        out: out.map(notice_from_wire),
+        is_removed,
+    }
 }
 
-pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
+pub(super) fn run_from_wire(wire: WireRun) -> Result<NumberedRecord, Unreadable> {
     let WireRun {
         number,
         ticket,
@@ -160,7 +162,7 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
         *start = stored;
     }
     run.is_pinned = is_pinned;
-    Ok(Extra::PutRun(Arc::new(run)))
+    Ok(NumberedRecord::Run(Arc::new(run)))
 }
 
 fn correction_from_wire(wire: WireCorrection) -> Arc<Correction> {
@@ -169,16 +171,17 @@ fn correction_from_wire(wire: WireCorrection) -> Arc<Correction> {
         notice,
         unix_seconds,
     } = wire;
-    let mut correction = Correction::default();
-    correction.requested = job_from_wire(requested.unwrap_or_default());
-    correction.notice = notice.map(notice_from_wire).unwrap_or_default();
-    correction.unix_seconds = unix_seconds;
+    let correction = Correction {
+        requested: job_from_wire(requested.unwrap_or_default()),
+        notice: notice.map(notice_from_wire).unwrap_or_default(),
+        unix_seconds,
+    };
     Arc::new(correction)
 }
 
 /// Returns `None` if this version does not know the skip's cause. Dropping the skip is safe, because no locking rule
 /// depends on it.
-pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<Extra>, Unreadable> {
+pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<NumberedRecord>, Unreadable> {
     let WireSkip {
         number,
         ticket,
@@ -202,7 +205,7 @@ pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<Extra>, Unreadable
     skip.waited = Duration::from_millis(waited);
     skip.unix_seconds = unix_seconds;
     skip.follows_gap = follows_gap;
-    Ok(Some(Extra::PutSkip(Arc::new(skip))))
+    Ok(Some(NumberedRecord::Skip(Arc::new(skip))))
 }
 
 /// Returns `None` if this version does not know the cause.
@@ -252,50 +255,60 @@ fn winner_from_wire(wire: WireWinner) -> Result<Winner, Unreadable> {
         correction,
     } = wire;
 
-    let mut winner = Winner::default();
-    winner.key = key.into();
-    winner.owner = owner.into();
-    winner.job = job_from_wire(job.unwrap_or_default());
-    winner.state = value_of("state", &WINNER_STATES, state)?;
-    winner.unix_seconds = unix_seconds;
-    winner.correction = correction.map(correction_from_wire);
+    let winner = Winner {
+        key: key.into(),
+        owner: owner.into(),
+        job: job_from_wire(job.unwrap_or_default()),
+        state: value_of("state", &WINNER_STATES, state)?,
+        unix_seconds,
+        correction: correction.map(correction_from_wire),
+    };
     Ok(winner)
 }
 
 fn job_from_wire(wire: WireJob) -> Arc<Job> {
     let WireJob { once, sequence } = wire;
-    let mut job = Job::default();
-    job.once = once.map(Into::into);
-    job.sequence = sequence;
+    let job = Job {
+        once: once.map(Into::into),
+        sequence,
+    };
     Arc::new(job)
 }
 
-pub(super) fn extras_from_wire(wire: WireExtras) -> Result<TicketExtras, Unreadable> {
+/// Returns the cause that accompanies the end of a request.
+pub(super) fn cause_in(extras: Option<Box<WireExtras>>) -> Result<Option<Arc<Cause>>, Unreadable> {
+    match extras.and_then(|extras| extras.cause) {
+        Some(cause) => cause_from_wire(cause),
+        None => Ok(None),
+    }
+}
+
+/// Completes a decoded ticket with the fields that the format keeps outside its message.
+pub(super) fn add_extras(record: &mut TicketRecord, wire: WireExtras) -> Result<(), Unreadable> {
     let WireExtras {
         revoke,
         outcome_last_ticket,
         job,
         promotion,
         job_outcome,
-        cause,
+        // Only the end of a request has a cause.
+        cause: _,
         holder_states,
     } = wire;
 
-    let mut extras = TicketExtras::default();
-    extras.revoke = revoke.map(revoke_from_wire);
-    extras.outcome_last_ticket = outcome_last_ticket;
-    extras.job = job.map(job_from_wire);
-    extras.promotion = promotion.map(promotion_from_wire);
-    if job_outcome.is_some() {
-        extras.job_outcome = Some(outcome_from_wire(job_outcome)?);
+    record.job = job.map(job_from_wire);
+    record.promotion = promotion.map(promotion_from_wire);
+    for (claim, code) in record.claims.iter_mut().zip(holder_states) {
+        claim.holder_state = value_of("holder_states", &HOLDER_STATES, code)?;
     }
-    extras.cause = cause_from_wire(cause.unwrap_or_default())?;
-    for code in holder_states {
-        extras
-            .holder_states
-            .push(value_of("holder_states", &HOLDER_STATES, code)?);
+    if let Some(hold) = &mut record.hold {
+        hold.revoke = revoke.map(revoke_from_wire).map(Box::new);
+        hold.outcome_last_ticket = outcome_last_ticket;
+        if job_outcome.is_some() {
+            hold.job_outcome = Some(Box::new(outcome_from_wire(job_outcome)?));
+        }
     }
-    Ok(extras)
+    Ok(())
 }
 
 fn promotion_from_wire(wire: WirePromotion) -> Arc<Promotion> {
@@ -306,12 +319,13 @@ fn promotion_from_wire(wire: WirePromotion) -> Arc<Promotion> {
         notice,
         key,
     } = wire;
-    let mut promotion = Promotion::default();
-    promotion.number = number;
-    promotion.key = key.into();
-    promotion.ticket = TicketId(ticket);
-    promotion.owner = owner.into();
-    promotion.notice = notice.map(notice_from_wire).unwrap_or_default();
+    let promotion = Promotion {
+        number,
+        key: key.into(),
+        ticket: TicketId(ticket),
+        owner: owner.into(),
+        notice: notice.map(notice_from_wire).unwrap_or_default(),
+    };
     Arc::new(promotion)
 }
 
@@ -323,11 +337,11 @@ fn revoke_from_wire(wire: WireRevoke) -> Revoke {
         within,
         unix_time,
     } = wire;
-    let mut revoke = Revoke::default();
-    revoke.token = Token(token);
-    revoke.by = by.into();
-    revoke.message = message.into();
-    revoke.within = Duration::from_nanos(within);
-    revoke.unix_time = Duration::from_nanos(unix_time);
-    revoke
+    Revoke {
+        token: Token(token),
+        by: by.into(),
+        message: message.into(),
+        within: Duration::from_nanos(within),
+        unix_time: Duration::from_nanos(unix_time),
+    }
 }
