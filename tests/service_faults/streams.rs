@@ -200,7 +200,10 @@ async fn a_shutdown_notifies_all_streams() {
     let mut shutdown = pin!(server.service.shutdown(Duration::from_secs(10)));
     assert!(poll_once(shutdown.as_mut()).is_pending());
     assert!(next_draining(&mut waiter).await <= Duration::from_secs(10));
-    assert_eq!(waiter.next().await, Some(Err(ApiError::Draining)));
+    assert_eq!(
+        waiter.next().await,
+        Some(Err(ApiError::Draining.with_unknown_outcome()))
+    );
     assert_eq!(waiter.next().await, None);
     drop(waiter);
     next_draining(&mut holder).await;
@@ -246,7 +249,10 @@ async fn a_shutdown_ends_within_its_timeout() {
     assert!(took <= Duration::from_millis(10_010), "{took:?}");
     assert_eq!(stuck.await, Err(ApiError::StoreUnavailable));
     next_draining(&mut holder).await;
-    assert_eq!(holder.next().await, Some(Err(ApiError::Draining)));
+    assert_eq!(
+        holder.next().await,
+        Some(Err(ApiError::Draining.with_unknown_outcome()))
+    );
     loop {
         match watch.next().await {
             Some(Ok(_)) => {}
