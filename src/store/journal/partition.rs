@@ -383,10 +383,11 @@ impl AssignmentVersion {
         assignment.last_token = wire.last_token;
         assignment.has_definitions = wire.has_definitions;
         for wire in wire.run_transfers {
-            let mut transfer = RunTransfer::default();
-            transfer.to = wire.to;
-            transfer.from = wire.from;
-            transfer.prefix = wire.prefix;
+            let transfer = RunTransfer {
+                to: wire.to,
+                from: wire.from,
+                prefix: wire.prefix,
+            };
             assignment.run_transfers.insert(transfer);
         }
 

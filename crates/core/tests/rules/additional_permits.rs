@@ -52,10 +52,12 @@ impl Semaphore {
                 },
                 ..LockSpec::exclusive("k", OWNER)
             };
-            let mut options = LockOptions::default();
-            options.session = Some(Arc::clone(session));
-            options.ack_patience = SECOND * 15;
-            options.queues_again = true;
+            let options = LockOptions {
+                session: Some(Arc::clone(session)),
+                ack_patience: SECOND * 15,
+                queues_again: true,
+                ..LockOptions::default()
+            };
             let mut request = LockRequest {
                 options,
                 ..request(spec)

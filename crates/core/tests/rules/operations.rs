@@ -279,9 +279,10 @@ fn lock_request(all_options: bool) -> impl Strategy<Value = RandomRequest> {
 impl RandomRequest {
     /// Requests with an id are no jobs, because a random "retry" would have other options.
     fn job(&self, can_wait: bool) -> Option<Arc<Job>> {
-        let mut job = Job::default();
-        job.once = [None, Some("monday"), Some("tuesday")][usize::from(self.ttl % 3)].map(Arc::from);
-        job.sequence = (self.newest && can_wait).then_some(u64::from(self.ttl % 5));
+        let job = Job {
+            once: [None, Some("monday"), Some("tuesday")][usize::from(self.ttl % 3)].map(Arc::from),
+            sequence: (self.newest && can_wait).then_some(u64::from(self.ttl % 5)),
+        };
         let is_allowed = self.mode == Mode::Exclusive && self.same_owner != SameOwner::Reenter;
         (is_allowed && self.request_id.is_none()).then(|| Arc::new(job))
     }

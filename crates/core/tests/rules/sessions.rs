@@ -42,8 +42,10 @@ impl Key {
             on_disconnect: OnDisconnect::Grace(SECOND * 10),
             ..LockSpec::exclusive("k", number.to_string())
         };
-        let mut options = LockOptions::default();
-        options.session = Some(Arc::clone(session));
+        let options = LockOptions {
+            session: Some(Arc::clone(session)),
+            ..LockOptions::default()
+        };
         let stream = self.0.new_stream(StreamKind::Session);
         let mut request = LockRequest {
             options,

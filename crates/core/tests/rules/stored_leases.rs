@@ -60,8 +60,10 @@ fn presuming_harness() -> ShardHarness {
 
 /// Sends a request as a job on a new stream.
 fn request_job(harness: &mut ShardHarness, mut request: LockRequest, kind: StreamKind) {
-    let mut options = LockOptions::default();
-    options.job = Some(Arc::default());
+    let options = LockOptions {
+        job: Some(Arc::default()),
+        ..LockOptions::default()
+    };
     request.stream = Some(harness.new_stream(kind));
     harness.apply(Command::Lock(LockRequest { options, ..request }));
 }

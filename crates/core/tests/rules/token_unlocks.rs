@@ -19,8 +19,10 @@ fn request(owner: &str, id: u8) -> LockRequest {
     spec.request_id = Some(request_id(id));
     spec.on_disconnect = OnDisconnect::Lease;
     spec.same_owner = SameOwner::Reenter;
-    let mut options = LockOptions::default();
-    options.reports_detach = true;
+    let options = LockOptions {
+        reports_detach: true,
+        ..LockOptions::default()
+    };
     LockRequest {
         options,
         ..LockRequest::new(spec, TTL)

@@ -45,8 +45,10 @@ impl Key {
         for number in 0..count {
             let session = Arc::new(ClientSession::new(number, true, now).with_turn_notices(true));
             key.sessions.push(Arc::clone(&session));
-            let mut options = LockOptions::default();
-            options.session = Some(session);
+            let options = LockOptions {
+                session: Some(session),
+                ..LockOptions::default()
+            };
             let spec = LockSpec {
                 request_id: Some(request_id(number)),
                 ..LockSpec::exclusive("k", number.to_string())
@@ -96,7 +98,7 @@ impl Key {
             request_id: Some(request_id(number)),
             ..Unlock::default()
         };
-        self.apply(Command::Unlock(unlock).into())
+        self.apply(Command::Unlock(unlock))
     }
 
     fn answer(&self, number: u64) {

@@ -46,11 +46,11 @@ fn close_stream(ticket: TicketId, stream: Stream) -> Command {
 fn lock_and_give_up(harness: &mut ShardHarness, give_up: GiveUp) {
     let stream = harness.new_stream(StreamKind::Session);
     harness.change(|shard, now, step| {
-        let reply = shard.apply(lock(stream).into(), now, step);
+        let reply = shard.apply(lock(stream), now, step);
         let Reply::Lock(Ok(Some(ticket))) = reply else {
             unreachable!("the key is free: {reply:?}");
         };
-        shard.apply(give_up(ticket, stream).into(), now, step);
+        shard.apply(give_up(ticket, stream), now, step);
     });
 }
 
@@ -102,7 +102,7 @@ fn close_before_commit(harness: &mut ShardHarness, stream_count: usize) {
             };
             last = Some(close_stream(ticket, stream));
         }
-        shard.apply(last.unwrap().into(), now, step);
+        shard.apply(last.unwrap(), now, step);
     });
 }
 

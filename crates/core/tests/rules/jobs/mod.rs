@@ -19,15 +19,17 @@ use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, StreamKind};
 use crate::harness::{ShardHarness, request};
 
 pub fn once(id: &str) -> Job {
-    let mut job = Job::default();
-    job.once = Some(id.into());
-    job
+    Job {
+        once: Some(id.into()),
+        ..Job::default()
+    }
 }
 
 pub fn sequence(number: u64) -> Job {
-    let mut job = Job::default();
-    job.sequence = Some(number);
-    job
+    Job {
+        sequence: Some(number),
+        ..Job::default()
+    }
 }
 
 /// Sends a request on a new stream.

@@ -112,7 +112,7 @@ impl StoredShard {
             },
             ..Unlock::default()
         };
-        self.apply(Command::Unlock(unlock).into());
+        self.apply(Command::Unlock(unlock));
         true
     }
 }

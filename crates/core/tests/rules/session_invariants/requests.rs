@@ -99,9 +99,11 @@ impl Terms {
             max_hold: self.max_hold,
             ..LockSpec::exclusive(self.key(), owner)
         };
-        let mut options = LockOptions::default();
-        options.ack_patience = self.ack_patience;
-        options.queues_again = self.queues_again;
+        let mut options = LockOptions {
+            ack_patience: self.ack_patience,
+            queues_again: self.queues_again,
+            ..LockOptions::default()
+        };
         match self.extra {
             Some(ExtraOption::Job) => options.job = Some(Arc::default()),
             Some(ExtraOption::Newest) => spec.newest = true,
