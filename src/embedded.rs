@@ -1,7 +1,8 @@
-//! A server inside of an application process, without network connections.
+//! A server inside of an application process.
 //!
-//! Its clients are the usual clients, and are connected by in-memory pipes. So tests and single-process applications
-//! have the same rules, limits and errors as with a separate server. [The crate's page](crate) has an example.
+//! Its clients are the usual clients, and are connected by in-memory pipes or over loopback. So tests and
+//! single-process applications have the same rules, limits and errors as with a separate server.
+//! [The crate's page](crate) has an example.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,8 +12,9 @@ use std::time::Duration;
 
 use ticketlock_client::platform::{self, Dial, Io};
 use ticketlock_client::{Client, ClientBuilder};
-use ticketlock_core::sharding::ShardCount;
+
 use tokio::io::DuplexStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 
@@ -26,15 +28,24 @@ use crate::store::{BoxFuture, MemoryStore, Store, file};
 /// Bound: unread bytes per direction of a connection.
 const PIPE_BYTES: usize = 256 * 1024;
 
-/// An error at the start of an embedded server.
+/// Why an embedded server could not be started. The message describes the problem.
 #[derive(Debug, thiserror::Error)]
-pub enum EmbeddedError {
-    /// The directory of the store cannot be used.
+#[error(transparent)]
+pub struct EmbeddedError(StartError);
+
+#[derive(Debug, thiserror::Error)]
+enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The server could not be started.
     #[error(transparent)]
     Serve(#[from] ServeError),
+    #[error("cannot use the listener: {0}")]
+    Listener(#[from] io::Error),
+    #[error(
+        "cannot listen on {0}: an embedded server has no TLS or authentication, so it only accepts a loopback address; \
+         bind to 127.0.0.1, or run `ticketlock serve` for clients on other hosts"
+    )]
+    NotLoopback(SocketAddr),
 }
 
 /// An embedded server. It runs until [`Embedded::stop`] is called, the tokio runtime in which it was created ends, or
@@ -44,7 +55,8 @@ pub enum EmbeddedError {
 /// its workers. In a current-thread runtime, whose time a test can pause, it only runs when that runtime does.
 #[derive(Clone)]
 pub struct Embedded {
-    /// Opens an in-memory connection. Holding this closure also keeps the server running.
+    endpoint: String,
+    /// Opens a connection. Holding this closure also keeps the server running.
     dial: Dial,
     control: Arc<ServerControl>,
 }
@@ -79,10 +91,34 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the server cannot be started.
     pub async fn memory() -> Result<Self, EmbeddedError> {
-        let config = config();
-        let ids = IdSource::system();
-        let store = MemoryStore::new(ids.draw_id(), config.shards, unix_seconds());
-        Self::on_own_threads(Self::start(Arc::new(store), config, ids, std::future::pending())).await
+        Self::on_own_threads(Self::start_in_memory(Entrance::pipes())).await
+    }
+
+    /// Like [`memory`](Self::memory), but serves `listener`, so that any client on this host can connect to
+    /// `http://ADDRESS`. Such connections do not keep the server running, so keep the returned value.
+    ///
+    /// Other users of this host can connect too, so the server has the same access rules as `ticketlock serve`
+    /// without an access file.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    /// let url = format!("http://{}", listener.local_addr()?);
+    /// let server = ticketlock::Embedded::listen(listener).await?;
+    ///
+    /// let client = ticketlock_client::Client::connect(&url).await?;
+    /// let _guard = client.lock("jobs/nightly").await?;
+    /// let other = server.client().connect().await?;
+    /// assert!(other.try_lock("jobs/nightly").await.is_err());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns an error if the listener's address is not a loopback address, or if the server cannot be started.
+    pub async fn listen(listener: TcpListener) -> Result<Self, EmbeddedError> {
+        // Move the socket to the server's runtime, so that it accepts connections while the application's is blocked.
+        let socket = listener.into_std();
+        Self::on_own_threads(async { Self::start_in_memory(Entrance::loopback(socket?)?).await }).await
     }
 
     /// Starts a server with a file store in this directory. Locks are kept after a crash or a restart. Only one process
@@ -91,34 +127,29 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the directory cannot be used, or if the server cannot be started.
     pub async fn file(dir: &Path) -> Result<Self, EmbeddedError> {
-        let config = config();
-        let ids = IdSource::system();
         let dir = dir.to_owned();
         let starting = async move {
-            let store = file::open(&dir, config.shards, None, Clock::new(), &ids).await?;
+            let ids = IdSource::system();
+            let store = file::open(&dir, ServerConfig::default().shards, None, Clock::new(), &ids).await?;
             let failed = store.failed();
-            Self::start(Arc::new(store), config, ids, failed).await
+            Self::start(Arc::new(store), ids, Entrance::pipes(), failed).await
         };
         Self::on_own_threads(starting).await
     }
 
-    /// Starts a server with another store. `shards` must be the number of shards of this store. This server always
-    /// runs in the current runtime, like the tasks and connections of its store.
-    ///
-    /// # Errors
-    /// Returns an error if the server cannot be started.
-    pub async fn with_store(store: Arc<dyn Store>, shards: ShardCount) -> Result<Self, EmbeddedError> {
-        let config = ServerConfig { shards, ..config() };
-        Self::start(store, config, IdSource::system(), std::future::pending()).await
+    async fn start_in_memory(entrance: Entrance) -> Result<Self, StartError> {
+        let ids = IdSource::system();
+        let store = MemoryStore::new(ids.draw_id(), ServerConfig::default().shards, unix_seconds());
+        Self::start(Arc::new(store), ids, entrance, std::future::pending()).await
     }
 
     /// Runs `starting`, and thus all tasks of the server, in a new runtime if the current one is multi-threaded.
     async fn on_own_threads(
-        starting: impl Future<Output = Result<Self, EmbeddedError>> + Send + 'static,
+        starting: impl Future<Output = Result<Self, StartError>> + Send + 'static,
     ) -> Result<Self, EmbeddedError> {
         let application = Handle::current();
         if application.runtime_flavor() != RuntimeFlavor::MultiThread {
-            return starting.await;
+            return starting.await.map_err(EmbeddedError);
         }
 
         let built = Builder::new_multi_thread()
@@ -133,14 +164,14 @@ impl Embedded {
                     %error,
                     "failed to start the embedded server's threads; using the application's runtime instead"
                 );
-                return starting.await;
+                return starting.await.map_err(EmbeddedError);
             }
         };
 
         let starting = runtime.spawn(starting);
         let runtime = ServerRuntime(Some(runtime));
         let server = match starting.await {
-            Ok(started) => started?,
+            Ok(started) => started.map_err(EmbeddedError)?,
             // Nothing cancels the task while its runtime exists.
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         };
@@ -158,13 +189,23 @@ impl Embedded {
     /// Starts the server. When `failed` returns, the store has failed permanently, and the server stops.
     async fn start(
         store: Arc<dyn Store>,
-        config: ServerConfig,
         ids: IdSource,
+        entrance: Entrance,
         failed: impl Future<Output = String> + Send + 'static,
-    ) -> Result<Self, EmbeddedError> {
+    ) -> Result<Self, StartError> {
+        let Entrance {
+            listener,
+            endpoint,
+            dial,
+            admin,
+        } = entrance;
+        let config = ServerConfig {
+            metrics: false,
+            admin,
+            ..ServerConfig::default()
+        };
         let server = Server::start(store, config, ids).await?;
 
-        let (connect, connections) = mpsc::unbounded_channel();
         let (stop, mut stop_requested) = watch::channel(false);
         let (done, stopped) = watch::channel(false);
         tokio::spawn(async move {
@@ -173,7 +214,7 @@ impl Embedded {
             tokio::select! {
                 biased;
                 error = failed => tracing::error!(error, "the embedded server stopped because its store failed"),
-                result = server.run(PipeListener(connections), None, shutdown) => {
+                result = server.run_boxed(listener, Vec::new(), Box::pin(shutdown)) => {
                     if let Err(error) = result {
                         tracing::error!(%error, "the embedded server stopped because of an error");
                     }
@@ -184,28 +225,22 @@ impl Embedded {
 
         let control = Arc::new(ServerControl { stop, stopped });
         let keeps_running = Arc::clone(&control);
-        let dial: Dial = Arc::new(move |_, _| {
+        let dial: Dial = Arc::new(move |host, port| {
             // Capture `control`, so that each client keeps the server running for as long as it holds this closure.
             let _keeps_running = &keeps_running;
-            let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
-            let connected = match connect.send(server_end) {
-                Ok(()) => Ok(Box::new(client_end) as Box<dyn Io>),
-                Err(_) => Err(io::Error::new(
-                    io::ErrorKind::ConnectionRefused,
-                    "the embedded server has stopped",
-                )),
-            };
-            Box::pin(std::future::ready(connected))
+            dial(host, port)
         });
-        Ok(Self { dial, control })
+        Ok(Self {
+            endpoint,
+            dial,
+            control,
+        })
     }
 
     /// Returns a builder for a client of this server. The endpoint is already set, and other endpoints have no effect.
     #[must_use]
     pub fn client(&self) -> ClientBuilder {
-        Client::builder()
-            .endpoint("http://embedded:8476")
-            .dial(Arc::clone(&self.dial))
+        Client::builder().endpoint(&self.endpoint).dial(Arc::clone(&self.dial))
     }
 
     /// Like [`client`](Self::client), for a test that pauses Tokio's clock, as `#[tokio::test(start_paused = true)]`
@@ -238,12 +273,56 @@ impl Embedded {
     }
 }
 
-/// The default configuration, without metrics.
-fn config() -> ServerConfig {
-    ServerConfig {
-        metrics: false,
-        admin: AdminAccess::AllClients,
-        ..ServerConfig::default()
+/// How clients reach an embedded server.
+struct Entrance {
+    listener: Box<dyn Listen>,
+    endpoint: String,
+    dial: Dial,
+    admin: AdminAccess,
+}
+
+impl Entrance {
+    fn pipes() -> Self {
+        let (connect, connections) = mpsc::unbounded_channel();
+        let dial: Dial = Arc::new(move |_, _| {
+            let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
+            let connected = match connect.send(server_end) {
+                Ok(()) => Ok(Box::new(client_end) as Box<dyn Io>),
+                Err(_) => Err(io::Error::new(
+                    io::ErrorKind::ConnectionRefused,
+                    "the embedded server has stopped",
+                )),
+            };
+            Box::pin(std::future::ready(connected))
+        });
+        Self {
+            listener: Box::new(PipeListener(connections)),
+            endpoint: "http://embedded:8476".to_owned(),
+            dial,
+            admin: AdminAccess::AllClients,
+        }
+    }
+
+    fn loopback(socket: std::net::TcpListener) -> Result<Self, StartError> {
+        let listener = TcpListener::from_std(socket)?;
+        let address = listener.local_addr()?;
+        if !listener.has_loopback_address() {
+            return Err(StartError::NotLoopback(address));
+        }
+
+        let dial: Dial = Arc::new(move |_, _| {
+            Box::pin(async move {
+                let stream = TcpStream::connect(address).await?;
+                stream.set_nodelay(true)?;
+                Ok(Box::new(stream) as Box<dyn Io>)
+            })
+        });
+        Ok(Self {
+            listener: Box::new(listener),
+            endpoint: format!("http://{address}"),
+            dial,
+            admin: AdminAccess::UserSocket,
+        })
     }
 }
 

@@ -42,7 +42,7 @@ pub mod telemetry;
 pub mod text;
 
 pub use config::{ServerConfig, limits};
-pub use embedded::Embedded;
+pub use embedded::{Embedded, EmbeddedError};
 
 pub use service::Service;
 pub use store::Store;

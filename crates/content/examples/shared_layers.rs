@@ -3,12 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
-use std::sync::Arc;
-
-use ticketlock::ServerConfig;
-use ticketlock::grpc::Server;
-use ticketlock::service::{IdSource, unix_seconds};
-use ticketlock::store::MemoryStore;
+use ticketlock::Embedded;
 use ticketlock_content::{ClientConfig, Digest, Error, Node};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -19,7 +14,11 @@ const APP_LAYER: &[u8] = b"the files of the application";
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let server_url = start_server().await?;
+    // The lock server runs in this process, on a free port, until it is dropped.
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let server_url = format!("http://{}", listener.local_addr()?);
+    let _server = Embedded::listen(listener).await?;
+
     let directory = tempfile::tempdir()?;
     let mut nodes = Vec::new();
     for id in ["node-1", "node-2", "node-3"] {
@@ -64,17 +63,4 @@ async fn pull(node: Node, content: &[u8]) -> Result<bool, Error> {
     }
     writer.close().await?;
     Ok(has_to_download)
-}
-
-/// Starts a lock server in this process, on a free port, and returns its URL.
-async fn start_server() -> Result<String, Box<dyn std::error::Error>> {
-    let config = ServerConfig::default();
-    let ids = IdSource::system();
-    let store = MemoryStore::new(ids.draw_id(), config.shards, unix_seconds());
-    let server = Server::start(Arc::new(store), config, ids).await?;
-
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let url = format!("http://{}", listener.local_addr()?);
-    tokio::spawn(server.run(listener, None, std::future::pending()));
-    Ok(url)
 }
