@@ -11,7 +11,7 @@ use crate::config::toml_text::{with_lines, without_spans};
 use crate::system::clock::{rfc3339, unix_seconds};
 
 /// The marker that follows the header of each rule that `invite` writes. It is a TOML comment, because servers reject
-/// unknown fields. Earlier versions of `ticketlock invite` parse this text, so do not reword it.
+/// unknown fields. Existing access files contain this text, so do not reword it.
 const INVITE_MARK: &str = " # written by `ticketlock invite`";
 
 /// The valid text of an access file.
@@ -155,8 +155,8 @@ impl AccessText {
 
     /// Removes the rules that `invite` wrote for an identity, unless someone has changed their permissions.
     ///
-    /// Version 0.5.0 wrote no marker. Its rules are recognized by their exact text, and by directly following their
-    /// access token or each other.
+    /// An access file may have such rules without a marker. They are recognized by their exact text, and by directly
+    /// following their access token or each other.
     pub fn remove_invited_rules(&mut self, identity: &str) -> Result<(), String> {
         let tokens = self.find_entries("token", "identity", |name| name == identity);
         let mut ends = Vec::from_iter(tokens.iter().map(|token| token.whole.end));
@@ -180,7 +180,7 @@ impl AccessText {
         self.replace(without_spans(&self.text, spans))
     }
 
-    /// Returns true if this part of the text is exactly what version 0.5.0 appended for the rule.
+    /// Returns true if this part of the text is exactly the rule as `invite` writes it, without a marker.
     fn is_unmarked_rule(&self, span: Range<usize>, rule: &Rule) -> bool {
         let appended = format!(
             "\n\n[[rule]]\n{}",

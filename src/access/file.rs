@@ -13,7 +13,7 @@ pub(super) const INVALID_EXPIRY: &str =
     "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
 
 /// Follows the header of a token that `invite` writes with an expiry date, and precedes the time of issue. It is a
-/// comment, because a new field would stop older servers.
+/// comment, because servers reject unknown fields.
 pub(super) const ISSUE_MARK: &str = " # issued at ";
 
 #[derive(Deserialize)]

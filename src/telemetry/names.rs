@@ -221,18 +221,18 @@ metrics! {
 mod tests {
     use super::{ALL, MetricKind, SLOW_SECONDS};
 
-    /// Goal: hold and wait quantiles are accurate to a factor of two, and the bucket bounds of earlier versions still
-    /// exist, so that queries that use them keep working.
+    /// Goal: hold and wait quantiles are accurate to a factor of two, and the round bucket bounds that queries
+    /// select by their `le` label exist.
     #[test]
     fn buckets_of_holds_are_narrow_and_keep_their_bounds() {
         for (lower, upper) in SLOW_SECONDS.iter().zip(SLOW_SECONDS.iter().skip(1)) {
             assert!(*upper <= lower * 2.0, "{lower} to {upper}");
         }
-        let released = [
+        let round = [
             0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 600.0, 1_800.0, 3_600.0,
             14_400.0, 86_400.0,
         ];
-        for bound in released {
+        for bound in round {
             assert!(SLOW_SECONDS.contains(&bound), "{bound}");
         }
     }
