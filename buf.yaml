@@ -13,3 +13,11 @@ lint:
 breaking:
   use:
     - FILE
+    - FIELD_NO_DELETE_UNLESS_NAME_RESERVED
+    - FIELD_NO_DELETE_UNLESS_NUMBER_RESERVED
+  # The baseline still has the `Renewed` event, which no server ever sent. Remove these exceptions with the next baseline.
+  ignore_only:
+    FIELD_NO_DELETE:
+      - proto/ticketlock/v1/lock.proto
+    MESSAGE_NO_DELETE:
+      - proto/ticketlock/v1/lock.proto

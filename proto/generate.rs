@@ -36,8 +36,6 @@ pub fn run(folder: &Path) -> Result<(), Box<dyn Error>> {
         .boxed("LockRequest.enclosing")
         .boxed("RenewResult.revoke_requested")
         .compile_fds(descriptors)?;
-    let code = out.join("ticketlock.v1.rs");
-    fs::write(&code, with_default_methods(&fs::read_to_string(&code)?)?)?;
 
     check_or_update("descriptors.bin")?;
     check_or_update("ticketlock.v1.rs")
@@ -53,23 +51,4 @@ pub fn check_or_update(name: &str) -> Result<(), Box<dyn Error>> {
         return Err(format!("{} is out of date: run `make generate`", committed.display()).into());
     }
     Ok(())
-}
-
-/// The methods that were added to a released service. Existing implementations of its trait do not have them.
-const ADDED_METHODS: [&str; 2] = ["forget", "end_pause"];
-
-/// Gives the added methods a body. The generator's own option for that would change the types of all streams.
-fn with_default_methods(code: &str) -> Result<String, Box<dyn Error>> {
-    let mut code = code.to_owned();
-    for method in ADDED_METHODS {
-        // The method of the client begins with `pub`.
-        let start = code.find(&format!("  async fn {method}("));
-        let end = start.and_then(|start| code.get(start..)?.find(';').map(|length| start + length));
-        let end = end.ok_or_else(|| format!("no service has the method {method}"))?;
-        let body = format!(
-            " {{\n            drop(request);\n            Err(tonic::Status::unimplemented(\"{method} is not implemented\"))\n        }}"
-        );
-        code.replace_range(end..=end, &body);
-    }
-    Ok(code)
 }

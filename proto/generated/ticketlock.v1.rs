@@ -209,7 +209,7 @@ pub struct LockResponse {
     /// The event. Ignore messages where it is unset: they are keepalives for proxies, or events added in a newer server version.
     /// After the first event, the server sends a keepalive whenever the stream has been idle for 30 s (15 s with
     /// `LockRequest.client_renews`).
-    #[prost(oneof = "lock_response::Event", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "lock_response::Event", tags = "2, 3, 5, 6, 7, 8, 9, 10")]
     pub event: ::core::option::Option<lock_response::Event>,
 }
 /// Nested message and enum types in `LockResponse`.
@@ -225,9 +225,6 @@ pub mod lock_response {
         /// The lock was granted to this request.
         #[prost(message, tag = "3")]
         Granted(super::Granted),
-        /// Unused: this version of the server never sends this event. The result of a renewal is in `RenewResponse`.
-        #[prost(message, tag = "4")]
-        Renewed(super::Renewed),
         /// Tells the holder that other requests are waiting for its lock.
         #[prost(message, tag = "5")]
         Contended(super::Contended),
@@ -675,17 +672,6 @@ pub struct ServerDraining {
     /// The time until the server closes this stream.
     #[prost(message, optional, tag = "1")]
     pub time_left: ::core::option::Option<::prost_types::Duration>,
-}
-/// An unused lease renewal event, which this version of the server never sends. The result of a renewal is in
-/// `RenewResponse`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Renewed {
-    /// The fencing token of the lock.
-    #[prost(uint64, tag = "1")]
-    pub fencing_token: u64,
-    /// The remaining lease, counted from when the client sent its request.
-    #[prost(message, optional, tag = "2")]
-    pub ttl: ::core::option::Option<::prost_types::Duration>,
 }
 /// Operator actions that affect a waiting request. With `queue_updates`, the server sends `Queued` again when they
 /// change.
@@ -1270,11 +1256,10 @@ pub struct GetHistoryResponse {
     /// whole history is complete: events other than job runs are always kept only briefly.
     #[prost(bool, tag = "4")]
     pub may_lack_runs: bool,
-    /// True if the server supports job runs, as this version always does. False means an older server, which records no runs
-    /// and has ignored your `only_failures` and `only_runs` filters.
+    /// Always true: the server records job runs, and applies the `only_failures` and `only_runs` filters.
     #[prost(bool, tag = "5")]
     pub knows_runs: bool,
-    /// The periods for which the history may be incomplete. Older servers leave it unset.
+    /// The periods for which the history may be incomplete.
     #[prost(message, optional, tag = "6")]
     pub gaps: ::core::option::Option<HistoryGaps>,
 }
@@ -1478,8 +1463,7 @@ pub struct GetServerInfoResponse {
     /// Conditions that need an operator's attention. Normally empty.
     #[prost(message, repeated, tag = "15")]
     pub warnings: ::prost::alloc::vec::Vec<ServerWarning>,
-    /// True if the server supports reserving individual permits with `HoldRequest.permits`, as this version always does. Check
-    /// it before you use that field, because an older server would lock the whole key instead.
+    /// Always true: the server can reserve individual permits with `HoldRequest.permits`.
     #[prost(bool, tag = "16")]
     pub knows_reservations: bool,
 }
@@ -1715,7 +1699,7 @@ impl LostReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReleasedBy {
-    /// Not reported for this result, or by this server version.
+    /// Not reported for this result.
     Unspecified = 0,
     /// The server cannot tell who released the lock. It was either an earlier attempt of your own `Unlock` call, or someone
     /// else whose unlock the server no longer remembers.
@@ -2025,7 +2009,7 @@ impl TokenStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Availability {
-    /// Not reported by this RPC, or by this server version.
+    /// Not reported by this RPC.
     Unspecified = 0,
     /// A new request would be granted immediately.
     Free = 1,
@@ -4680,8 +4664,6 @@ pub struct HoldRequest {
     pub by: ::prost::alloc::string::String,
     /// Reserves this many permits of a `Pool`, leaving the rest available to clients. To see which ones you got, look for
     /// this hold's ticket in `GetPool`. Default 0: lock the whole key.
-    ///
-    /// Check `GetServerInfoResponse.knows_reservations` first: a server without this feature ignores the field.
     #[prost(uint32, tag = "5")]
     pub permits: u32,
 }
@@ -4807,7 +4789,7 @@ pub struct FreezeRequest {
     #[prost(bool, tag = "6")]
     pub no_replace: bool,
     /// Freezes the keys for at least this long. Use it instead of `duration` to avoid shortening an existing freeze of the
-    /// same keys: if that freeze expires later, it is kept. A server that does not support this field rejects the request.
+    /// same keys: if that freeze expires later, it is kept.
     #[prost(message, optional, tag = "7")]
     pub at_least: ::core::option::Option<::prost_types::Duration>,
     /// Allows `duration` to replace a freeze of the same keys that expires later. Without it, such a call fails with
@@ -6762,10 +6744,7 @@ pub mod control_service_server {
         async fn forget(
             &self,
             request: tonic::Request<super::ForgetRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("forget is not implemented"))
-        }
+        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status>;
         /// Ends a grant pause early (see `GetServerInfoResponse.paused_for`). First stop any clients that still use the locks
         /// that the server may have lost, or a key could have two holders. Requires the `revoke` permission for all keys.
         ///
@@ -6776,10 +6755,7 @@ pub mod control_service_server {
         ) -> std::result::Result<
             tonic::Response<super::EndPauseResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("end_pause is not implemented"))
-        }
+        >;
     }
     /// Lets operators control which requests are granted: freeze keys, manage pools, promote waiters and correct job
     /// records. It has the same endpoints, authorization and audit logging as `OperatorService`. Freezes, pools, promotions

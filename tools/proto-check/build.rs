@@ -1,4 +1,4 @@
-//! Fails if the generated code does not match the .proto files, or updates it if `UPDATE_GENERATED` is set.
+//! Fails if the generated code does not match the .proto files. Updates it instead if `UPDATE_GENERATED` is set.
 
 #[path = "../../proto/generate.rs"]
 mod generate;
