@@ -12,6 +12,7 @@ pub mod middleware;
 mod net;
 mod operators;
 pub mod reload;
+mod serve_error;
 pub mod server;
 mod transport;
 
@@ -20,4 +21,5 @@ pub use locks::server_info;
 pub use net::{admin_socket, connection, tls};
 pub use operators::audit;
 pub use reload::Reloader;
-pub use server::{ServeError, Server};
+pub use serve_error::ServeError;
+pub use server::Server;

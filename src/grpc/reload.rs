@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::net::tls::Tls;
-use super::server::ServeError;
+use super::serve_error::ServeError;
 use crate::access::Access;
 use crate::config::ServerConfig;
 use crate::config::limits::Limits;

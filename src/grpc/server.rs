@@ -1,7 +1,6 @@
 //! Runs the server: listens for connections, serves the API, and shuts down within a time limit.
 
 use std::future::Future;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,13 +21,14 @@ use super::middleware::ObserveLayer;
 use super::net::admin_socket::AdminSocket;
 use super::net::connection::{Connections, Listen};
 use super::net::local_hosts::LocalHosts;
-use super::net::tls::{Tls, TlsError};
+use super::net::tls::Tls;
 use super::operators::admin::AdminApi;
 use super::operators::audit::AuditLog;
 use super::operators::operator::OperatorApi;
 use super::reload::Reloader;
+use super::serve_error::ServeError;
 use super::transport::Transport;
-use crate::access::{Access, AccessError, digest};
+use crate::access::{Access, digest};
 use crate::config::{AdminAccess, ServerConfig};
 use crate::http_api;
 use crate::monitoring::HttpServer;
@@ -57,34 +57,6 @@ const SOCKET_QUERIES: [&str; 7] = [
 ];
 /// Bound: the size of a request that lists the members of a pool.
 const POOL_REQUEST_BYTES_MAX: usize = POOL_TEXT_BYTES_MAX + 64 * 1024;
-
-/// The reason why a server could not start or has stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    #[error("cannot start: {0}")]
-    Start(#[from] ApiError),
-    /// The descriptors for gRPC reflection are invalid.
-    #[error("reflection: {0}")]
-    Reflection(#[from] tonic_reflection::server::Error),
-    /// The descriptors for the HTTP API are invalid.
-    #[error("HTTP API: {0}")]
-    HttpApi(#[from] prost_reflect::DescriptorError),
-    /// The gRPC server has failed.
-    #[error("the gRPC server failed: {0}")]
-    Transport(#[from] tonic::transport::Error),
-    /// The file with tokens and rules cannot be used.
-    #[error("access file {0}")]
-    Access(AccessError),
-    /// The certificate cannot be used.
-    #[error("TLS: {0}")]
-    Tls(TlsError),
-    /// The audit log cannot be written.
-    #[error("cannot open the audit log {path}: {error}")]
-    AuditLog { path: String, error: io::Error },
-    /// The HTTP server for metrics and health checks could not be started.
-    #[error("cannot start the HTTP server: {0}")]
-    Http(io::Error),
-}
 
 /// A server that has acquired its shards, but does not listen yet.
 pub struct Server {

@@ -17,7 +17,7 @@ use ticketlock_core::types::{DetachCause, SameOwner, Time};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-use super::body_limits::ByteCount;
+use super::byte_count::ByteCount;
 use crate::service::Clock;
 use crate::status::{ApiError, ErrorReason};
 use crate::sync::{DashMap, Mutex, Notify};

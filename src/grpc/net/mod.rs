@@ -2,6 +2,7 @@
 
 pub mod admin_socket;
 pub mod body_limits;
+mod byte_count;
 pub mod connection;
 pub(super) mod deadline;
 mod listen;
