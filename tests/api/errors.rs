@@ -27,20 +27,31 @@ use tower::ServiceExt as _;
 
 /// The tests that cause the other reasons.
 const TESTS: &str = concat!(
+    include_str!("chains.rs"),
+    include_str!("control.rs"),
+    include_str!("control/freezes.rs"),
     include_str!("errors.rs"),
     include_str!("headers.rs"),
     include_str!("invalid.rs"),
+    include_str!("jobs.rs"),
+    include_str!("jobs/protection.rs"),
     include_str!("list.rs"),
+    include_str!("removed_rules.rs"),
     include_str!("session.rs"),
 );
 
 /// The reasons that these tests do not cause: `access` tests authentication,
 /// `service_faults` tests `Bug`, `src/grpc/net/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
+/// `long` tests the reasons of partitions, `cli` tests `PoolInUse`, and `stores` causes `LockInDoubt`.
 const UNTESTED: &[ErrorReason] = &[
     ErrorReason::Bug,
     ErrorReason::NotActive,
     ErrorReason::Unauthenticated,
     ErrorReason::PermissionDenied,
+    ErrorReason::WrongPartition,
+    ErrorReason::PrefixMoving,
+    ErrorReason::PoolInUse,
+    ErrorReason::LockInDoubt,
 ];
 
 /// Goal: no reason is without a test that causes it.
@@ -48,7 +59,7 @@ const UNTESTED: &[ErrorReason] = &[
 fn each_reason_has_a_test() {
     for reason in ErrorReason::ALL.iter().filter(|reason| !UNTESTED.contains(reason)) {
         assert!(
-            TESTS.contains(&format!("ErrorReason::{reason:?}")),
+            TESTS.contains(&format!("ErrorReason::{reason:?}")) || TESTS.contains(reason.name()),
             "no test causes {reason:?}"
         );
     }

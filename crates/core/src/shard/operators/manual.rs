@@ -125,7 +125,7 @@ impl Shard {
         let spec = Arc::make_mut(&mut ticket.spec);
         spec.wait_timeout = Some(left);
         spec.metadata = metadata;
-        // An older server without support for manual holds treats the record as a lease of this length.
+        // The record of a manual hold has the time until its end as its TTL.
         ticket.ttl = left;
         for claim in &mut ticket.claims {
             claim.spec = ticket.spec.clone();
