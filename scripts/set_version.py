@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 USER_AGENT = r'"ticketlock-\w+/{}"'
 MAVEN = r"<artifactId>ticketlock[\w-]*</artifactId>\s*<version>{}<"
-CRATE = r'^ticketlock.*path = .*version = "{}"'
+CRATE = r'^ticketlock.*path = .*version = "=?{}"'
 # Patterns for files, and for the text around the version in them. In other places, the same number names a past release or a library.
 PLACES = {
     "Cargo.toml": rf'^version = "{{}}"|{CRATE}',

@@ -22,32 +22,28 @@
 //!
 //! `ticketlock-core` implements the locking rules. This crate adds networking, storage and clocks.
 //!
-//! [`grpc`] converts each request to a command, and [`http_api`] exposes the same calls as JSON. [`service`] applies
-//! the command to the shard that owns its key. A [`store`] commits the changes before any reply or event is sent.
-//! [`monitoring`] and [`telemetry`] provide metrics, health checks and logs, and [`config`] and [`limits`] define the
-//! configuration. Start reading at [`service`].
+//! `grpc` converts each request to a command, and `http_api` exposes the same calls as JSON. `service` applies the
+//! command to the shard that owns its key. A `store` commits the changes before any reply or event is sent.
+//! `monitoring` and `telemetry` provide metrics, health checks and logs, and `config` defines the configuration. These
+//! modules are private; start reading at `src/service/mod.rs`.
 
-pub mod access;
-pub mod config;
-pub mod embedded;
-pub mod grpc;
-pub mod http_api;
-pub mod monitoring;
-pub mod service;
-pub mod status;
-pub mod store;
-pub mod sync;
+mod access;
+mod config;
+mod embedded;
+mod grpc;
+mod http_api;
+#[doc(hidden)]
+pub mod internals;
+mod monitoring;
+mod service;
+mod status;
+mod store;
+mod sync;
 mod system;
-pub mod telemetry;
-pub mod text;
+mod telemetry;
+mod text;
 
-pub use config::{ServerConfig, limits};
 pub use embedded::{Embedded, EmbeddedError};
-
-pub use service::Service;
-pub use store::Store;
-pub use system::process::pid_space;
-pub use system::{clock, process, random};
 
 /// Compiles the Rust examples in these READMEs as doctests.
 #[cfg(doctest)]

@@ -1,7 +1,7 @@
 //! Recognizes keys, prefixes and job IDs that are legal, but were probably meant as something else. Ticketlock takes
 //! them literally, so the command would succeed without the intended effect. `--literal` skips these checks.
 
-use ticketlock::config::values::Schedule;
+use ticketlock::internals::config::values::Schedule;
 
 /// The `strftime` conversions that people use in job IDs.
 const DATE_CONVERSIONS: &str = "FYyGmdjVUWHMSTDs";

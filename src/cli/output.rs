@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
 use serde_json::Value;
-pub use ticketlock::text::{printable, printable_json, shown_key};
+pub use ticketlock::internals::text::{printable, printable_json, shown_key};
 use ticketlock_client::{Availability, Freeze, FreezeScope, Mode, PartitionScope, Promotion};
 use unicode_width::UnicodeWidthStr as _;
 

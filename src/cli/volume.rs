@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
-use ticketlock::config::values::StoreUrl;
+use ticketlock::internals::config::values::StoreUrl;
 
 use super::args::Command;
 use super::settings::has_image_store;

@@ -46,7 +46,7 @@ pub struct ServerConfig {
     pub shard_retry_min: Duration,
     /// The maximum delay between two attempts to acquire a shard. Default 2 s.
     pub shard_retry_max: Duration,
-    /// Limits of requests, connections and buffers, when the server starts. [`Service::limits`](crate::Service::limits)
+    /// Limits of requests, connections and buffers, when the server starts. [`Service::limits`](crate::service::Service::limits)
     /// returns the current ones.
     pub limits: Limits,
     /// The settings of the lock rules. The server replaces the hash seed by a random one whenever it opens a shard.

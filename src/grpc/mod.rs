@@ -16,7 +16,7 @@ mod serve_error;
 pub mod server;
 mod transport;
 
-pub use convert::{admin_requests, requests, responses};
+pub use convert::{admin_requests, requests};
 pub use locks::server_info;
 pub use net::{admin_socket, connection, tls};
 pub use operators::audit;

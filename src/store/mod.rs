@@ -22,7 +22,6 @@ pub use credentials::SharedCredentials;
 pub use journal::JournalStore;
 pub use logins::Logins;
 pub use memory::MemoryStore;
-pub use settings::StoredSettings;
 pub(crate) use shard_records::shrink_if_sparse;
 pub use sizes::change_bytes;
 pub(crate) use types::WakeFn;

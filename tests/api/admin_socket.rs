@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use test_support::calls::{expect_error, request};
 use test_support::server::{TestServer, config, start_server};
-use ticketlock::access::hash;
-use ticketlock::config::AdminAccess;
-use ticketlock::grpc::admin_socket::AdminSocket;
-use ticketlock::grpc::connection::Listen as _;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::access::hash;
+use ticketlock::internals::config::AdminAccess;
+use ticketlock::internals::grpc::admin_socket::AdminSocket;
+use ticketlock::internals::grpc::connection::Listen as _;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::transport::Endpoint;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use test_support::calls::{expect_error, hold, lock, request};
 use test_support::server::{config, start_server};
 use test_support::test_session::{TestSession, graceful_lock};
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;

@@ -7,8 +7,8 @@ mod reads;
 
 use test_support::calls::{self, expect_error, granted, lock, request};
 use test_support::server::{config, start_server};
-use ticketlock::config::AdminAccess;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::config::AdminAccess;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;

@@ -14,9 +14,9 @@ use test_support::calls::{LockClient, event, expect_error, granted, lock, messag
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::server::{config, start_server, start_server_over};
 use test_support::wait::wait_until_async;
-use ticketlock::config::ServerConfig;
-use ticketlock::status::ErrorReason;
-use ticketlock::store::{MemoryStore, StoreError};
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::status::ErrorReason;
+use ticketlock::internals::store::{MemoryStore, StoreError};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tonic::body::Body;

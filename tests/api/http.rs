@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use test_support::calls::{event, granted, lock, message, proto_duration, queued, request, unlock};
 use test_support::server::{TestServer, start_server};
-use ticketlock::config::ServerConfig;
-use ticketlock::telemetry::names;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::telemetry::names;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -9,7 +9,7 @@ use test_support::calls::{granted, lock, proto_duration, queued, request, unlock
 use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server};
 use test_support::wait::wait_until_async;
-use ticketlock::limits::{LimitValue, Limits};
+use ticketlock::internals::config::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use tonic::{Request, Status};
 

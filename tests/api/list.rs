@@ -3,8 +3,8 @@
 use test_support::calls::{LockClient, event, expect_error, hold, lock, proto_duration, queued, request, unlock};
 use test_support::server::start_server;
 use test_support::wait::wait_until_async;
-use ticketlock::config::ServerConfig;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use tonic::transport::Endpoint;
 

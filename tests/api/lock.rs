@@ -5,7 +5,7 @@ use test_support::calls::{
     self, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, renew, request, unlock,
 };
 use test_support::server::start_server;
-use ticketlock::config::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use tonic::Code;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use test_support::calls::{self, expect_error, hold, lock, request};
 use test_support::server::{config, start_server};
 use test_support::wait::wait_until_async;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
 

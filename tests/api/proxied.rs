@@ -5,7 +5,7 @@ use std::time::Duration;
 use test_support::calls::{code_and_reason, event, granted, hold, lock, message, proto_duration, request};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, lock_call};
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_client::Client;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;

@@ -3,7 +3,7 @@
 use prost::Message as _;
 use test_support::server::{TestServer, start_server};
 use test_support::wait::wait_until_async;
-use ticketlock::config::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;

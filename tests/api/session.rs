@@ -8,7 +8,7 @@ use test_support::calls::{LockClient, hold, proto_duration, request, unlock};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
 use test_support::wait::{outlast, wait_until_async};
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;

@@ -10,7 +10,7 @@ use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::server::{TestServer, config, memory_store, start_server, start_server_over};
 use test_support::test_session::{TestSession, graceful_lock, lock_call};
 use test_support::wait::wait_until_async;
-use ticketlock::store::Role;
+use ticketlock::internals::store::Role;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;

@@ -3,7 +3,7 @@
 use test_support::calls::{LockClient, hold, unlock};
 use test_support::server::{config, start_server};
 use test_support::test_session::{TestSession, lock_call};
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1::session_event::Event;
 use tonic::transport::Endpoint;
 

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use test_support::calls::{self, LockClient, event, granted, lock, request};
 use test_support::cli_server::ServerProcess;
 use test_support::programs::serve_command;
-use ticketlock::access::hash;
+use ticketlock::internals::access::hash;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;
 use ticketlock_proto::v1::operator_service_client::OperatorServiceClient;

@@ -10,7 +10,7 @@ use test_support::certificates::Certified;
 use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server, wait_for_lock};
 use test_support::wait::wait_until_async;
-use ticketlock::config::TlsFiles;
+use ticketlock::internals::config::TlsFiles;
 use ticketlock_client::{Client, ClientTls, Error, Outcome};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -92,7 +92,7 @@ fn the_history_names_who_has_removed_a_waiting_hold() {
 fn an_identity_finds_its_reservation_from_another_host() {
     let mut access = "[[rule]]\nidentity = '*'\nallow = ['hold', 'pool']\n".to_owned();
     for name in ["ann", "anna", "blind"] {
-        let hash = ticketlock::access::hash(name);
+        let hash = ticketlock::internals::access::hash(name);
         access += &format!("[[token]]\nidentity = '{name}'\nsha256 = '{hash}'\n");
         if name != "blind" {
             access += &format!("[[rule]]\nidentity = '{name}'\nallow = ['inspect']\n");

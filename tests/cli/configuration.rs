@@ -9,7 +9,7 @@ use std::process::{ChildStderr, Output};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::programs::ticketlock_command;
-use ticketlock::limits::{LimitValue, Limits};
+use ticketlock::internals::config::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 

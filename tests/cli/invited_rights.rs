@@ -1,7 +1,7 @@
 //! Goal: an invitation has the rights that its options state, or `invite` warns and names the way to take them back. It never
 //! adds rights to earlier invitations.
 
-use ticketlock::access::hash;
+use ticketlock::internals::access::hash;
 
 use crate::running::assert_has;
 use crate::setup::Site;

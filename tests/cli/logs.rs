@@ -172,7 +172,7 @@ async fn a_withdrawn_grant_is_logged() {
 fn refusals_are_logged_through_every_interface() {
     let dir = tempfile::tempdir().expect("a directory");
     let access = dir.path().join("access.toml");
-    let hash = ticketlock::access::hash("secret");
+    let hash = ticketlock::internals::access::hash("secret");
     std::fs::write(&access, format!("[[token]]\nidentity = \"team\"\nsha256 = {hash:?}\n")).expect("written");
     let mut server = LoggingServer::start_with("memory:", &["--access", access.to_str().expect("text")]);
     let address = server.process.endpoint.trim_start_matches("http://").to_owned();

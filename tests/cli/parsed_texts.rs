@@ -32,7 +32,7 @@ fn without_progress(messages: &str) -> String {
 /// clients append their own advice.
 #[tokio::test]
 async fn a_denial_without_a_token_ends_with_the_anonymous_suffix() {
-    let hash = ticketlock::access::hash("secret");
+    let hash = ticketlock::internals::access::hash("secret");
     let token = format!("[[token]]\nidentity = 'team'\nsha256 = '{hash}'\n");
     let rules = "[[rule]]\nidentity = 'team'\nallow = ['inspect']\n";
     let file = tempfile::NamedTempFile::new().expect("a file");

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jiff::civil::{Weekday, date};
 use jiff::{SignedDuration, Timestamp};
 use test_support::cli_server::{ServerProcess, exit_code};
-use ticketlock::config::values::{Period, Schedule};
+use ticketlock::internals::config::values::{Period, Schedule};
 
 use crate::jobs::{check, show};
 use crate::running::assert_has;

@@ -21,7 +21,7 @@ struct GuardedServer {
 impl GuardedServer {
     fn start(socket: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
-        let hash = ticketlock::access::hash(TOKEN);
+        let hash = ticketlock::internals::access::hash(TOKEN);
         let mut access = format!("[[token]]\nidentity = 'team'\nsha256 = '{hash}'\n");
         for prefix in ["night shift/", "jobs/"] {
             access += &format!("[[rule]]\nidentity = 'team'\nprefix = '{prefix}'\nallow = ['acquire', 'inspect']\n");
@@ -127,9 +127,10 @@ fn a_holder_without_access_is_told_the_cause_of_its_loss() {
     lines.next().expect("a line").expect("text");
 
     let access = server.folder.path().join("access.toml");
-    let replaced = fs::read_to_string(&access)
-        .expect("read")
-        .replace(&ticketlock::access::hash(TOKEN), &ticketlock::access::hash("another"));
+    let replaced = fs::read_to_string(&access).expect("read").replace(
+        &ticketlock::internals::access::hash(TOKEN),
+        &ticketlock::internals::access::hash("another"),
+    );
     fs::write(access, replaced).expect("written");
 
     let output = holder.wait_with_output().expect("it ends");

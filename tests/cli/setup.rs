@@ -13,8 +13,8 @@ use test_support::certificates::Certified;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
 use test_support::programs::{serve_command, ticketlock_command};
-use ticketlock::access::hash;
-use ticketlock::access::invitation::{BYTES_MAX, Invitation, InvitationError};
+use ticketlock::internals::access::hash;
+use ticketlock::internals::access::invitation::{BYTES_MAX, Invitation, InvitationError};
 
 use crate::running::assert_has;
 

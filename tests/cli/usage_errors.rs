@@ -20,7 +20,7 @@ fn an_invalid_capacity_states_the_default_limit() {
     let server = ServerProcess::start();
     for capacity in ["0", "-1", "many", "4294967296"] {
         let error = check(&server, &format!("lock k --capacity={capacity} true"), 64);
-        let limit = ticketlock::limits::Limits::default().permits_max;
+        let limit = ticketlock::internals::config::limits::Limits::default().permits_max;
         assert_has(
             &error,
             &["--capacity", &format!("by default, the server allows 1 to {limit}\n")],

@@ -12,7 +12,7 @@ use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::proxy::{Link, Proxy};
 use test_support::server::{TestServer, memory_store, start_server_over, wait_for_lock};
 use test_support::wait::wait_until_async;
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::platform::{BootClock, Clock};
 use ticketlock_client::{Client, Error, Guard, LockBuilder, Outcome, SameOwner};
 use tokio::runtime::Handle;

@@ -8,7 +8,7 @@ use test_support::PATIENCE;
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::server::{TestServer, config, start_server_over};
 use test_support::wait::wait_until_async;
-use ticketlock::store::{MemoryStore, StoreError};
+use ticketlock::internals::store::{MemoryStore, StoreError};
 use ticketlock_client::{Client, OnDisconnect, Outcome};
 
 async fn start(is_plain: bool) -> (TestServer, Faults, Client) {

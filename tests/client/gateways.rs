@@ -8,7 +8,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use test_support::PATIENCE;
 use test_support::server::{TestServer, listen, start_server};
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::{Client, Outcome, Unlocked};
 use tokio::time::timeout;
 use tonic::body::Body;

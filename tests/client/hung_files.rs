@@ -13,7 +13,7 @@ use test_support::proxy::Proxy;
 use test_support::server::{config, start_server};
 use test_support::wait::{outlast, outlast_async, wait_until, wait_until_async};
 use test_support::{PATIENCE, side_by_side};
-use ticketlock::config::TlsFiles;
+use ticketlock::internals::config::TlsFiles;
 use ticketlock_client::{Client, ClientTls, GuardEvent};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;

@@ -19,7 +19,7 @@ use test_support::ports::free_port;
 use test_support::programs::{isolated, serve_command, ticketlock_command};
 use test_support::server::wait_for_lock;
 use test_support::wait::wait_until_async;
-use ticketlock::access::invitation::Invitation;
+use ticketlock::internals::access::invitation::Invitation;
 use ticketlock_client::{Client, ClientTls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -8,7 +8,7 @@ use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{listen, open_file_store, serve, start_file_server, start_server_on};
 use test_support::wait::wait_until_async;
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::{
     Client, ClientBuilder, ForceUnlockResult, GuardEvent, GuardEvents, LockEventKind, LockState, LostReason,
     OnDisconnect, Outcome, OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,

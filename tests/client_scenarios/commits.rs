@@ -12,8 +12,8 @@ use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server_over};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
 use test_support::wait::wait_until;
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::file;
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::file;
 use tokio::runtime::Runtime;
 
 use super::agent::{Agent, Language};

@@ -10,9 +10,9 @@ use test_support::proxy::{Link, Proxy};
 use test_support::server::{TestServer, config, memory_store, start_server_over};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
 use test_support::wait::{outlast, wait_until};
-use ticketlock::config::ServerConfig;
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::{SharedCredentials, Store, file, postgres};
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::{SharedCredentials, Store, file, postgres};
 use ticketlock_proto::v1;
 use tokio::runtime::Runtime;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use test_support::server::{TestServer, config, start_server};
 use test_support::wait::wait_until;
-use ticketlock::limits::Limits;
+use ticketlock::internals::config::limits::Limits;
 use ticketlock_proto::v1;
 use tokio::runtime::Runtime;
 

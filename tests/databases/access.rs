@@ -10,8 +10,8 @@ use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
 use test_support::programs::{serve_command, ticketlock_command};
 use test_support::wait::{wait_until, wait_until_async};
-use ticketlock::store::journal::JournalDriver as _;
-use ticketlock::store::postgres::PostgresDriver;
+use ticketlock::internals::store::journal::JournalDriver as _;
+use ticketlock::internals::store::postgres::PostgresDriver;
 
 const ACTIVE: &str = "became the active server";
 const DIFFERENT: &str = "differ from those of the active server";
@@ -78,7 +78,12 @@ fn check_changed_files(store: &str) {
     wait_for_message(&both, DIFFERENT, 2);
 
     let log = active.log() + &standby.log();
-    for secret in [&token, &ticketlock::access::hash(&token), "treasurer", "payroll"] {
+    for secret in [
+        &token,
+        &ticketlock::internals::access::hash(&token),
+        "treasurer",
+        "payroll",
+    ] {
         assert!(!log.contains(secret), "{secret}: {log}");
     }
 }

@@ -4,8 +4,8 @@ use std::cell::Cell;
 
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::store_contract::check_store;
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::{SharedCredentials, etcd, postgres};
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::{SharedCredentials, etcd, postgres};
 use ticketlock_core::sharding::ShardCount;
 
 #[tokio::test]

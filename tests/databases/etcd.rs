@@ -13,9 +13,9 @@ use test_support::ports::free_port;
 use test_support::programs::serve_command;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::{outlast, wait_until, wait_until_async};
-use ticketlock::service::IdSource;
-use ticketlock::store::etcd::EtcdDriver;
-use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
+use ticketlock::internals::service::IdSource;
+use ticketlock::internals::store::etcd::EtcdDriver;
+use ticketlock::internals::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{Client, Config, Error, RangeRequest, TxnRequest};
 

@@ -14,10 +14,10 @@ use test_support::driver_contract::check_driver;
 use test_support::programs::{serve_command, ticketlock_command};
 use test_support::small_disk::SmallDisk;
 use test_support::wait::{wait_until, wait_until_async};
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
-use ticketlock::store::postgres::{self, PostgresDriver};
-use ticketlock::store::{Role, SharedCredentials, Store as _};
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, first_entry};
+use ticketlock::internals::store::postgres::{self, PostgresDriver};
+use ticketlock::internals::store::{Role, SharedCredentials, Store as _};
 use ticketlock_core::sharding::ShardCount;
 use tokio_postgres::{Client, NoTls};
 

@@ -16,7 +16,7 @@ use test_support::number_from;
 use test_support::proxy::Proxy;
 use test_support::server::{connect, start_server};
 use test_support::wait::wait_until_async;
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::{Client, Error, Guard, OnDisconnect, Outcome, Unlocked, blocking};
 use tokio::task::JoinSet;
 

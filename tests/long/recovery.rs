@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use test_support::cli_server::ServerProcess;
-use ticketlock::ServerConfig;
-use ticketlock::service::{Clock, IdSource, NoObserver, Service};
-use ticketlock::store::file;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::service::{Clock, IdSource, NoObserver, Service};
+use ticketlock::internals::store::file;
 use ticketlock_core::command::{LockRequest, TryReply};
 use ticketlock_core::types::{LockSpec, OnDisconnect};
 use tokio::task::JoinSet;

@@ -13,7 +13,7 @@ use test_support::proxy::Proxy;
 use test_support::server::{config, connect, start_server};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
 use test_support::{PATIENCE, number_from};
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::{Error, Guard, OnDisconnect};
 use ticketlock_proto::v1::session_event::Event;
 use ticketlock_proto::v1::{self, lock_response};

@@ -16,13 +16,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::wait::wait_until_async;
-use ticketlock::config::ServerConfig;
-use ticketlock::service::{
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::service::{
     Clock, DetachProbe, IdSource, LockStream, LockUpdate, NoObserver, Observer, RenewedLease, Service, Session,
     StreamItem, WatchKind, WatchStream,
 };
-use ticketlock::status::{ApiError, ErrorReason};
-use ticketlock::store::{MemoryStore, StoreError};
+use ticketlock::internals::status::{ApiError, ErrorReason};
+use ticketlock::internals::store::{MemoryStore, StoreError};
 use ticketlock_core::command::{LockRequest, Released, Renew, TryReply, Unlock, UnlockReply};
 use ticketlock_core::output::{Event, Granted, KeyEvent, KeyEventKind, KeyView};
 use ticketlock_core::sharding::ShardCount;

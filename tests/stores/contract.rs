@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::store_contract::{acquire, check_store};
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::{MemoryStore, Store, StoreError, file};
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::{MemoryStore, Store, StoreError, file};
 use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::sharding::ShardCount;
 

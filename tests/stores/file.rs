@@ -15,9 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::file::{self, OpenError};
-use ticketlock::store::{Commit, CommitCallback, JournalStore, Store, StoreError};
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::file::{self, OpenError};
+use ticketlock::internals::store::{Commit, CommitCallback, JournalStore, Store, StoreError};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord, Records,
     TicketRecord,

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use test_support::wait::wait_until_async;
-use ticketlock::config::ServerConfig;
-use ticketlock::grpc::server_info::server_info;
-use ticketlock::service::{Clock, IdSource, NoObserver, RenewedLease, Service};
-use ticketlock::status::ApiError;
-use ticketlock::store::journal::{
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::grpc::server_info::server_info;
+use ticketlock::internals::service::{Clock, IdSource, NoObserver, RenewedLease, Service};
+use ticketlock::internals::status::ApiError;
+use ticketlock::internals::store::journal::{
     DriverError, EntryHeader, EntryId, JournalDriver, JournalOptions, JournalStore, StoreIdentity, first_entry,
 };
-use ticketlock::store::{Commit, CommitCallback, Role, Store, StoreError};
+use ticketlock::internals::store::{Commit, CommitCallback, Role, Store, StoreError};
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::record::Change;
 use ticketlock_core::sharding::ShardCount;

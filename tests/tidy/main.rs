@@ -14,7 +14,7 @@ mod source_files;
 use std::collections::BTreeSet;
 
 use source_files::{SourceFile, read, source_files};
-use ticketlock::telemetry::names::{self, MetricKind};
+use ticketlock::internals::telemetry::names::{self, MetricKind};
 
 /// Words that must not occur in the files under `within`, except in the listed files or folders.
 struct BannedWords {
@@ -103,12 +103,26 @@ const LAYERS: &[BannedWords] = &[
         why: "the command line must use the client library",
     },
     BannedWords {
+        within: "crates/core/src/",
+        except: &[],
+        words: HIDING_WORDS,
+        why: "an internal crate promises no stable API",
+    },
+    BannedWords {
+        within: "src/",
+        except: &["src/lib.rs"],
+        words: HIDING_WORDS,
+        why: "the server's modules are private; list what other crates need in src/internals.rs",
+    },
+    BannedWords {
         within: "client-rs/src/",
         except: &[],
         words: &["ticketlock_core", "ticketlock::"],
         why: "the client library must only depend on the API",
     },
 ];
+
+const HIDING_WORDS: &[&str] = &["#[non_exhaustive]", "#[doc(hidden)]"];
 
 const CLOCK_WORDS: &[&str] = &["Instant::now", "SystemTime::now", "clock_gettime", ".elapsed()"];
 
@@ -213,7 +227,7 @@ fn violations(bans: &[BannedWords], source: &SourceFile) -> Vec<String> {
         }
         for (number, line) in source.code_lines() {
             // The command parses its options with the same functions as the server.
-            if source.path.starts_with("src/cli/") && line.starts_with("use ticketlock::config::values::") {
+            if source.path.starts_with("src/cli/") && line.starts_with("use ticketlock::internals::config::values::") {
                 continue;
             }
             for word in ban.words.iter().filter(|word| has_word(line, word)) {
@@ -323,7 +337,7 @@ fn rules_detect_violations() {
         ("src/store/memory.rs", "use tonic::Status;"),
         ("src/service/shard.rs", "use crate::grpc::requests;"),
         ("src/monitoring.rs", "use ticketlock_proto::v1;"),
-        ("src/cli/lock/mod.rs", "use ticketlock::service::Service;"),
+        ("src/cli/lock/mod.rs", "use ticketlock::internals::service::Service;"),
         ("client-rs/src/lock/guard.rs", "use ticketlock_core::Shard;"),
     ] {
         assert!(

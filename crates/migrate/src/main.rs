@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
-use ticketlock::store::file::Conversion;
+use ticketlock::internals::store::file::Conversion;
 
 use old_store::OldStore;
 

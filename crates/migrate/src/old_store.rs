@@ -9,8 +9,8 @@ use anyhow::{Context as _, anyhow, ensure};
 use prost::encoding::{bytes, encode_varint, string, uint32, uint64};
 use redb::backends::InMemoryBackend;
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition};
-use ticketlock::random::IdSource;
-use ticketlock::store::journal::{StoreIdentity, first_entry, restored_entry};
+use ticketlock::internals::store::journal::{StoreIdentity, first_entry, restored_entry};
+use ticketlock::internals::system::random::IdSource;
 use ticketlock_core::sharding::{ShardCount, fnv1a32};
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");

@@ -53,7 +53,7 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
 /// Waits until the process of the drained server has exited. `requested_at` is the time of the request on the boot
 /// clock.
 async fn wait_for_exit(client: &Client, drained: &Drained, requested_at: Duration) -> anyhow::Result<()> {
-    if ticketlock::pid_space().is_some_and(|space| space == drained.pid_space)
+    if ticketlock::internals::system::process::pid_space().is_some_and(|space| space == drained.pid_space)
         && let Some(pid) = i32::try_from(drained.pid).ok().and_then(Pid::from_raw)
     {
         return system::wait_for_exit(pid).await;

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
-use ticketlock::config::values::parse_positive;
+use ticketlock::internals::config::values::parse_positive;
 use ticketlock_client::{FreezeScope, PartitionScope, Thawed};
 
 use super::action::{as_operator, print_result};

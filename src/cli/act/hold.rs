@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
-use ticketlock::config::values::parse_positive;
+use ticketlock::internals::config::values::parse_positive;
 use ticketlock_client::{Client, Error, ForeignHold, LockInfo, ManualHold};
 
 use super::action::{as_operator, print_result};

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use clap::ValueEnum;
 use clap_complete::engine::CompletionCandidate;
-use ticketlock::config::values::{Period, Schedule};
+use ticketlock::internals::config::values::{Period, Schedule};
 
 use super::local_time::{in_local_zone, now};
 

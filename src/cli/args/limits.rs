@@ -2,8 +2,8 @@
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
-use ticketlock::config::values::parse_duration;
-use ticketlock::limits::{LimitValue, Limits};
+use ticketlock::internals::config::limits::{LimitValue, Limits};
+use ticketlock::internals::config::values::parse_duration;
 
 /// One option for each limit.
 #[derive(Clone, Debug)]

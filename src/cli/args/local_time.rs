@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use ticketlock::config::values::parse_duration;
+use ticketlock::internals::config::values::parse_duration;
 
 const FORMS: &str =
     "expected a valid date or time, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";

@@ -8,7 +8,9 @@ use clap::ValueEnum;
 use clap::builder::ArgPredicate;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use rustix::process::Signal;
-use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
+use ticketlock::internals::config::values::{
+    OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive,
+};
 
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::job_id::{complete_periods, parse_every, parse_once};

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
+use ticketlock::internals::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
 
 use clap_complete::engine::ArgValueCompleter;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
-use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
-use ticketlock::telemetry::logging::{LogFilter, LogFormat};
+use ticketlock::internals::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
+use ticketlock::internals::telemetry::logging::{LogFilter, LogFormat};
 use ticketlock_input::has_months;
 
 use super::limits::LimitArgs;

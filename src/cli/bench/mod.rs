@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::json;
-use ticketlock::config::values::parse_positive;
+use ticketlock::internals::config::values::parse_positive;
 
 use super::args::connection::ConnectionArgs;
 use super::client::{builder_without_owner, default_owner};

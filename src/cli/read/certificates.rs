@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use ticketlock::clock::{rfc3339, unix_seconds};
+use ticketlock::internals::system::clock::{rfc3339, unix_seconds};
 use ticketlock_input::validity::Validity;
 use ticketlock_input::{pem, shown_path};
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ticketlock::config::values::{StoreUrl, parse_store};
-use ticketlock::service::IdSource;
-use ticketlock::store::journal::{Backup, Database, EntryHeader, JournalContent, Journals};
-use ticketlock::store::{etcd, file, postgres};
+use ticketlock::internals::config::values::{StoreUrl, parse_store};
+use ticketlock::internals::service::IdSource;
+use ticketlock::internals::store::journal::{Backup, Database, EntryHeader, JournalContent, Journals};
+use ticketlock::internals::store::{etcd, file, postgres};
 use ticketlock_client::{Client, Error};
 use ticketlock_core::record::LoadedTicket;
 

@@ -7,7 +7,7 @@ pub mod socket;
 mod store_owner;
 pub mod verify;
 
-use ticketlock::telemetry::logging::{self, Log, LogFormat};
+use ticketlock::internals::telemetry::logging::{self, Log, LogFormat};
 
 /// Logs the store's warnings to stderr until the returned value is dropped. For subcommands that use a store without a
 /// server.

@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use serde_json::json;
-use ticketlock::config::values::{StoreUrl, parse_duration, parse_store};
-use ticketlock::service::IdSource;
-use ticketlock::store::journal::{Database, DriverError, Journals, Partition};
-use ticketlock::store::{etcd, postgres};
+use ticketlock::internals::config::values::{StoreUrl, parse_duration, parse_store};
+use ticketlock::internals::service::IdSource;
+use ticketlock::internals::store::journal::{Database, DriverError, Journals, Partition};
+use ticketlock::internals::store::{etcd, postgres};
 use ticketlock_client::Error;
 use ticketlock_core::control::Freeze;
 use ticketlock_core::partition::{Assignment, MoveRefusal, PREFIXES_MAX};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock::config::values::{parse_positive, parse_ttl};
+use ticketlock::internals::config::values::{parse_positive, parse_ttl};
 use ticketlock_client::platform::{BootClock, OsRandom, Random as _};
 use ticketlock_client::{Client, Error};
 use ticketlock_verify::{CheckReport, Controls, Jobs, LoadClient, Random, Recorder, Worker, Workload};

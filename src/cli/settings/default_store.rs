@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ticketlock::config::values::{StoreUrl, parse_store};
+use ticketlock::internals::config::values::{StoreUrl, parse_store};
 
 use super::image_store::is_used_folder;
 use crate::cli::output::shell_word;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Command};
-use ticketlock::config::toml_text;
+use ticketlock::internals::config::toml_text;
 use ticketlock_input::{find_paste_mistake, is_name, line_at, shown_path, without_values};
 use toml::de::{DeTable, DeValue};
 

@@ -3,8 +3,8 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-use ticketlock::config::values::{StoreUrl, parse_store};
-use ticketlock::store::file;
+use ticketlock::internals::config::values::{StoreUrl, parse_store};
+use ticketlock::internals::store::file;
 
 pub const IMAGE_STORE: &str = "file:/data";
 

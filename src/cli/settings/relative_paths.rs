@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Arg;
-use ticketlock::config::values::{StoreUrl, parse_store};
+use ticketlock::internals::config::values::{StoreUrl, parse_store};
 use ticketlock_input::{shown_path, without_secrets};
 
 use super::value::has_type;

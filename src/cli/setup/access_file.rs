@@ -10,8 +10,8 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use rustix::fs::{FlockOperation, flock};
-use ticketlock::access::edit::AccessText;
-use ticketlock::config::toml_text;
+use ticketlock::internals::access::edit::AccessText;
+use ticketlock::internals::config::toml_text;
 use ticketlock_client::Error;
 use ticketlock_client::platform::{OsRandom, Random as _};
 use ticketlock_input::{NOT_UTF8, shown_path};

@@ -13,7 +13,7 @@ use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use ticketlock::clock::unix_seconds;
+use ticketlock::internals::system::clock::unix_seconds;
 use ticketlock_client::platform::{OsRandom, Random as _};
 use ticketlock_input::trust::ServerTrust;
 use x509_cert::der::Decode as _;

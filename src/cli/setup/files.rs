@@ -77,7 +77,7 @@ pub fn lock_folder(path: &Path, mode: u32) -> anyhow::Result<File> {
 
 /// Returns `None` if the file does not exist.
 pub fn read(path: &Path) -> anyhow::Result<Option<String>> {
-    match ticketlock::config::toml_text::read(path) {
+    match ticketlock::internals::config::toml_text::read(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),

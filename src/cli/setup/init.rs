@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, bail, ensure};
 use rcgen::KeyPair;
 use rustix::process::geteuid;
-use ticketlock::config::values::parse_store;
+use ticketlock::internals::config::values::parse_store;
 use ticketlock_input::pem;
 
 use super::account::Account;

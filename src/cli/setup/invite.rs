@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
-use ticketlock::access::edit::{AccessText, ListedToken};
-use ticketlock::access::hash;
-use ticketlock::config::values::StoreUrl;
+use ticketlock::internals::access::edit::{AccessText, ListedToken};
+use ticketlock::internals::access::hash;
+use ticketlock::internals::config::values::StoreUrl;
 use ticketlock_input::without_secrets;
 
 use super::access_file;

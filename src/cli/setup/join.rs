@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use rustix::process::geteuid;
-use ticketlock::clock::{Clock, rfc3339};
+use ticketlock::internals::system::clock::{Clock, rfc3339};
 use ticketlock_client::{ClientTls, Error};
 use ticketlock_input::{pem, without_secrets};
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use ticketlock::config::toml_text::{with_lines, without_spans};
+use ticketlock::internals::config::toml_text::{with_lines, without_spans};
 use ticketlock_input::{find_paste_mistake, line_at, without_values};
 use toml::de::DeTable;
 

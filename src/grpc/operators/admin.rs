@@ -133,7 +133,7 @@ impl AdminApi {
         let response = v1::DrainResponse {
             kept: self.service.store().info().is_persistent,
             pid: std::process::id(),
-            pid_space: crate::pid_space().unwrap_or_default(),
+            pid_space: crate::system::process::pid_space().unwrap_or_default(),
         };
         operation.finish(Ok::<_, ApiError>(response), |response| json!({ "kept": response.kept }))
     }

@@ -3,8 +3,8 @@
 use test_support::calls::{LockClient, expect_error, granted, lock, request, unlock};
 use test_support::faulty_store::Fault;
 use test_support::wait::wait_until_async;
-use ticketlock::config::AdminAccess;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::config::AdminAccess;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;

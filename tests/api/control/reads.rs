@@ -3,7 +3,7 @@
 use test_support::calls::{granted, hold, lock, request};
 use test_support::server::{config, start_server};
 use test_support::test_session::TestSession;
-use ticketlock::config::AdminAccess;
+use ticketlock::internals::config::AdminAccess;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;
 use ticketlock_proto::v1::session_call::Call;

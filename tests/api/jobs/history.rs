@@ -4,7 +4,7 @@
 
 use test_support::calls::{expect_error, request};
 use test_support::test_session::TestSession;
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::OutcomeStatus::{Failure, Success};
 

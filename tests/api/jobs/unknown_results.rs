@@ -5,7 +5,7 @@ use std::process::Stdio;
 use test_support::faulty_store::{Fault, Faults};
 use test_support::programs::ticketlock_command;
 use test_support::server::TestServer;
-use ticketlock::store::StoreError;
+use ticketlock::internals::store::StoreError;
 use ticketlock_core::sharding::ShardCount;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;

@@ -9,7 +9,7 @@ use test_support::PATIENCE;
 use test_support::calls::{self, LockClient};
 use test_support::server::{TestServer, start_server};
 use test_support::wait::outlast_async;
-use ticketlock::config::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_proto::v1;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;

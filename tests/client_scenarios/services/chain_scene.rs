@@ -12,8 +12,8 @@ use test_support::programs::ticketlock_command;
 use test_support::proxy::{Link, Proxy};
 use test_support::server::{TestServer, memory_store, start_server_over};
 use test_support::wait::wait_until;
-use ticketlock::config::ServerConfig;
-use ticketlock::config::limits::Limits;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::config::limits::Limits;
 use ticketlock_client::{Client, Guard, LockInfo};
 use tokio::runtime::Runtime;
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use test_support::faulty_store::Fault;
 use test_support::proxy::Link;
 use test_support::wait::wait_until;
-use ticketlock::config::limits::Limits;
+use ticketlock::internals::config::limits::Limits;
 
 use super::chain_scene::ChainScene;
 use super::scene::Form;

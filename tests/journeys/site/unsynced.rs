@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rusqlite::Connection;
-use ticketlock::store::journal::EntryHeader;
+use ticketlock::internals::store::journal::EntryHeader;
 
 use crate::clock::{now, pause};
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
-use ticketlock::store::journal::JournalContent;
-use ticketlock::store::{etcd, postgres};
+use ticketlock::internals::store::journal::JournalContent;
+use ticketlock::internals::store::{etcd, postgres};
 use ticketlock_recipes::locker::LockerConfig;
 use ticketlock_recipes::{AcquireRequest, Acquired, Hold, LockStore, Stores, format};
 

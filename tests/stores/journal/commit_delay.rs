@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ticketlock::store::journal::JournalStore;
+use ticketlock::internals::store::journal::JournalStore;
 use tokio::time::{Instant, sleep};
 
 use super::{TestJournal, acquire, commit};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use test_support::wait::wait_until_async;
-use ticketlock::service::{RenewedLease, Service};
+use ticketlock::internals::service::{RenewedLease, Service};
 use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock};
 use ticketlock_core::types::{LockSpec, Token};
 use tokio::time::{Instant, sleep};

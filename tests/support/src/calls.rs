@@ -1,6 +1,6 @@
 //! Calls a server with the generated client code.
 
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use ticketlock::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver};
+use ticketlock::internals::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver};
 
 /// The size of the large test entry. A real entry batches the changes of all shards, so it can be many megabytes.
 const LONG_ENTRY_BYTES: u32 = 20_000_000;

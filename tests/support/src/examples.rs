@@ -5,7 +5,7 @@ use std::process::{ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_client::{Client, LockEvent, LockInfo, Watch, WatchChange};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};

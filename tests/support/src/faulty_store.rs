@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ticketlock::store::{
+use ticketlock::internals::store::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, HistoryQuery, MemoryStore, Role, Store, StoreError, StoreInfo,
     StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
-use ticketlock::sync::{Handle, Mutex, Notify, watch};
+use ticketlock::internals::sync::{Handle, Mutex, Notify, watch};
 use ticketlock_core::record::{Change, NumberedRecord, Records};
 
 /// Wraps a store, and simulates the failures that are set by [`Faults`].

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use ticketlock::config::ServerConfig;
-use ticketlock::grpc::{Reloader, ServeError, Server};
-use ticketlock::service::{Clock, IdSource, Service, unix_seconds};
-use ticketlock::store::{MemoryStore, Store, file};
-use ticketlock::telemetry::Telemetry;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::grpc::{Reloader, ServeError, Server};
+use ticketlock::internals::service::{Clock, IdSource, Service, unix_seconds};
+use ticketlock::internals::store::{MemoryStore, Store, file};
+use ticketlock::internals::telemetry::Telemetry;
 use ticketlock_client::{Client, LockInfo};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_proto::v1;

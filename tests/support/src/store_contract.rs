@@ -5,7 +5,7 @@ mod numbered;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
+use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord,
     Records, TicketEnd, TicketRecord,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ticketlock::status::ErrorReason;
+use ticketlock::internals::status::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;

@@ -3,9 +3,9 @@
 //! The rules for keys are implemented here a second time, independently of `requests`, so that a mistake in one of them is
 //! detected.
 
-use ticketlock::config::values::{self, OnDisconnect, StoreUrl};
-use ticketlock::grpc::requests;
-use ticketlock::limits::Limits;
+use ticketlock::internals::config::limits::Limits;
+use ticketlock::internals::config::values::{self, OnDisconnect, StoreUrl};
+use ticketlock::internals::grpc::requests;
 use ticketlock_core::sharding::{SHARDS_MAX, ShardCount};
 
 /// Parses the text as every type of value.

@@ -14,8 +14,8 @@ mod invitations;
 mod requests;
 pub mod seeds;
 
-use ticketlock::random::IdSource;
-use ticketlock::store::journal::{StoreIdentity, first_entry, fuzz_record, restored_entry};
+use ticketlock::internals::store::journal::{StoreIdentity, first_entry, fuzz_record, restored_entry};
+use ticketlock::internals::system::random::IdSource;
 
 /// The name and the content of a seed.
 type Seed = (&'static str, Vec<u8>);
@@ -33,7 +33,7 @@ pub fn records(bytes: &[u8]) {
 pub fn is_loadable(changes: &[u8]) -> bool {
     let store = StoreIdentity {
         store_id: [1; 16],
-        shards: ticketlock::ServerConfig::default().shards,
+        shards: ticketlock::internals::config::ServerConfig::default().shards,
         base: 0,
     };
     restored_entry(&first_entry(store, changes), &IdSource::seeded(1)).is_ok()

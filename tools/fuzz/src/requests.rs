@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use prost::Message;
-use ticketlock::grpc::admin_requests;
-use ticketlock::grpc::requests::{self, ValidatedRenewal};
-use ticketlock::limits::Limits;
-use ticketlock::status::ApiError;
+use ticketlock::internals::config::limits::Limits;
+use ticketlock::internals::grpc::admin_requests;
+use ticketlock::internals::grpc::requests::{self, ValidatedRenewal};
+use ticketlock::internals::status::ApiError;
 use ticketlock_core::command::{Command, LockRequest, Renew, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::output::Step;

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use ticketlock::service::IdSource;
+use ticketlock::internals::service::IdSource;
 use ticketlock_fuzz::seeds;
 
 /// The number of mutations of each file.

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ticketlock::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry};
+use ticketlock::internals::store::journal::{
+    DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry,
+};
 use ticketlock_verify::Random;
 
 use crate::later_release::add_unknown_fields;

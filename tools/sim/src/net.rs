@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ticketlock::grpc::connection::{Accepted, Listen, Peer};
-use ticketlock::store::BoxFuture;
+use ticketlock::internals::grpc::connection::{Accepted, Listen, Peer};
+use ticketlock::internals::store::BoxFuture;
 use ticketlock_client::platform::{Dial, Io};
 use turmoil::net::{TcpListener, TcpStream};
 

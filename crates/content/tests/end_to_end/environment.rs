@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::server::{memory_store, start_server_over};
 use test_support::wait::wait_until_async;
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_content::client::Client;
 use ticketlock_content::{ClientConfig, Digest, Node, NodeBuilder, Writer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use test_support::faulty_store::{Fault, Faults};
 use test_support::server::listen;
-use ticketlock::ServerConfig;
-use ticketlock::store::StoreError;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::store::StoreError;
 use ticketlock_content::client::Outcome;
 use ticketlock_content::{ClientConfig, Cluster, Error};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};

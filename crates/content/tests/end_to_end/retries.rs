@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use test_support::ports::free_port;
 use test_support::server::{listen, memory_store, start_server_on};
-use ticketlock::ServerConfig;
+use ticketlock::internals::config::ServerConfig;
 use ticketlock_content::client::Outcome;
 use ticketlock_content::{ClientConfig, Cluster, Error, cluster_lock};
 

@@ -34,7 +34,8 @@ impl EmbeddedServers {
     pub async fn file(&self, config: &StoresConfig, prefix: &str) -> Result<Arc<dyn LockStore>, ConfigError> {
         let missing = || ConfigError::field("dir", "required for the `file` backend");
         let dir = config.dir.as_ref().ok_or_else(missing)?;
-        let dir = ticketlock::store::file::resolve(dir).map_err(|problem| ConfigError::field("dir", problem))?;
+        let dir =
+            ticketlock::internals::store::file::resolve(dir).map_err(|problem| ConfigError::field("dir", problem))?;
         let dir = std::path::absolute(dir).map_err(|error| ConfigError::field("dir", error.to_string()))?;
         self.connect(Some(dir), "file", config, prefix).await
     }

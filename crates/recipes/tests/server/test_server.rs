@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use test_support::server::{serve, start_server};
-use ticketlock::ServerConfig;
-use ticketlock::service::Service;
-use ticketlock::telemetry::Telemetry;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::service::Service;
+use ticketlock::internals::telemetry::Telemetry;
 use ticketlock_client::Client;
 use ticketlock_recipes::{LockStore, ServerStore};
 

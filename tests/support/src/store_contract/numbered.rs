@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
+use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ticketlock::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry};
-use ticketlock::sync::Mutex;
+use ticketlock::internals::store::journal::{
+    DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry,
+};
+use ticketlock::internals::sync::Mutex;
 use ticketlock_core::sharding::ShardCount;
 
 pub struct MemoryJournal {

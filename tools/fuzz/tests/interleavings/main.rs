@@ -25,13 +25,13 @@ use shuttle::rand::Rng as _;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
-use ticketlock::ServerConfig;
-use ticketlock::service::{
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::service::{
     Clock, DetachProbe, IdSource, LockStream, LockUpdate, Observer, Service, Session, StreamItem,
 };
-use ticketlock::status::ApiError;
-use ticketlock::store::journal::{DriverError, JournalOptions, JournalStore};
-use ticketlock::store::{MemoryStore, Store};
+use ticketlock::internals::status::ApiError;
+use ticketlock::internals::store::journal::{DriverError, JournalOptions, JournalStore};
+use ticketlock::internals::store::{MemoryStore, Store};
 use ticketlock_core::command::{LockRequest, Unlock};
 use ticketlock_core::output::Event;
 use ticketlock_core::sharding::ShardCount;

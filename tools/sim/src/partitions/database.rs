@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ticketlock::store::journal::{Database, DriverError, Journals};
+use ticketlock::internals::store::journal::{Database, DriverError, Journals};
 
 use crate::journal::{JournalState, SimJournal};
 

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use ticketlock::ServerConfig;
-use ticketlock::config::AdminAccess;
-use ticketlock::grpc::Server;
-use ticketlock::service::{Clock, IdSource, unix_seconds};
-use ticketlock::store::journal::{JournalOptions, JournalStore, Journals as _, StoreIdentity, first_entry};
+use ticketlock::internals::config::AdminAccess;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::grpc::Server;
+use ticketlock::internals::service::{Clock, IdSource, unix_seconds};
+use ticketlock::internals::store::journal::{JournalOptions, JournalStore, Journals as _, StoreIdentity, first_entry};
 use ticketlock_client::{Client, Outcome};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_verify::{Controls, Jobs, Random};

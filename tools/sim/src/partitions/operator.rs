@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ticketlock::service::IdSource;
-use ticketlock::store::journal::{Backup, Database, DriverError};
+use ticketlock::internals::service::IdSource;
+use ticketlock::internals::store::journal::{Backup, Database, DriverError};
 use ticketlock_client::platform::Clock as _;
 use tokio::time::{sleep, timeout};
 

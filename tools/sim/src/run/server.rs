@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ticketlock::ServerConfig;
-use ticketlock::config::AdminAccess;
-use ticketlock::grpc::Server;
-use ticketlock::service::{Clock, IdSource};
-use ticketlock::store::journal::{JournalOptions, JournalStore, StoreIdentity};
-use ticketlock::store::{MemoryStore, Store};
+use ticketlock::internals::config::AdminAccess;
+use ticketlock::internals::config::ServerConfig;
+use ticketlock::internals::grpc::Server;
+use ticketlock::internals::service::{Clock, IdSource};
+use ticketlock::internals::store::journal::{JournalOptions, JournalStore, StoreIdentity};
+use ticketlock::internals::store::{MemoryStore, Store};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_verify::Random;
 use tokio::sync::Notify;
