@@ -77,7 +77,7 @@ impl HealthApi {
     fn count_watch(&self, request: &Request<HealthCheckRequest>) -> Result<CountedStream, ApiError> {
         let connection = connection_of(request)?;
         let limits = stream_limits(&self.service, request);
-        Ok(CountedStream::for_health_watch(&connection, &self.telemetry, &limits)?)
+        CountedStream::for_health_watch(&connection, &self.telemetry, &limits)
     }
 
     /// Returns the current state. A standby is healthy, even during a takeover, but does not accept lock requests.

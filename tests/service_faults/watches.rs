@@ -12,7 +12,7 @@ async fn read_snapshots(watch: &mut WatchStream, count: usize) -> (Vec<KeyView>,
             .expect("no error")
             .kind
         {
-            WatchKind::Snapshot(view) => views.push(view),
+            WatchKind::Snapshot(view) => views.push(*view),
             WatchKind::SnapshotEnd => ends += 1,
             WatchKind::Resync => resync = true,
             WatchKind::Changed(_) => {}

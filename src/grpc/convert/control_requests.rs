@@ -50,12 +50,12 @@ pub(in crate::grpc) fn manual_error(error: ApiError, permits: u32) -> ApiError {
     match error {
         ApiError::Refused(Refusal::CapacityMismatch { capacity: 0 }) => {
             let problem = "unknown pool; check the key with `ticketlock pool ls`, or omit this field";
-            ApiError::field(ErrorReason::InvalidPermits, "permits", problem).into()
+            ApiError::field(ErrorReason::InvalidPermits, "permits", problem)
         }
         ApiError::Refused(Refusal::CapacityMismatch { capacity }) => {
             let problem = format!("expected at most {capacity} (the pool's size), got {permits}");
             let failure = ApiError::field(ErrorReason::CapacityMismatch, "permits", problem);
-            failure.with("capacity", capacity).into()
+            failure.with("capacity", capacity)
         }
         other => other,
     }

@@ -32,7 +32,7 @@ pub(in crate::grpc) use values::{text, ticket, token};
 pub fn lock_request(mut request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, ApiError> {
     if request.if_granted != 0 {
         let problem = "only supported on a Session stream; omit this field";
-        return Err(ApiError::field(ErrorReason::Unimplemented, "if_granted", problem).into());
+        return Err(ApiError::field(ErrorReason::Unimplemented, "if_granted", problem));
     }
     let owner = owner(&request.owner, limits)?;
     take_lock(owner, &mut request, limits)

@@ -91,7 +91,7 @@ impl LockApi {
         {
             return Ok(owner);
         }
-        Ok(caller.full_owner(&stated, self.service.limits().owner_bytes_max)?)
+        caller.full_owner(&stated, self.service.limits().owner_bytes_max)
     }
 
     /// Requests a lock, and returns the stream of its events.
@@ -152,7 +152,7 @@ impl LockApi {
         unlock.owner = self.full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))?;
         if unlock.outcome_if_detached && unlock.token.is_none() {
             let problem = "missing; required when outcome_if_detached is set";
-            return Err(ApiError::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
+            return Err(ApiError::field(ErrorReason::InvalidToken, "fencing_token", problem));
         }
 
         let reply = self.service.unlock(unlock).await?;

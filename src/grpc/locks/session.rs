@@ -157,7 +157,7 @@ impl Stream for SessionResponses {
             return Poll::Ready(Some(Err(status)));
         }
         if let Err(failure) = this.read_requests(context) {
-            return this.end(Some(failure.into()));
+            return this.end(Some(failure));
         }
 
         let collected = this.protocol.collect_events(context);

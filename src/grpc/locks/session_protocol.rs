@@ -107,7 +107,7 @@ impl Protocol {
             return Ok(());
         };
         if failure.reason() != ErrorReason::PermissionDenied {
-            return Err(self.stream.deny(failure.into()));
+            return Err(self.stream.deny(failure));
         }
         if self.session.holding() + self.session.waiting() > 0 {
             return Err(self.stream.deny(ApiError::rules_changed(&failure)));
@@ -204,7 +204,7 @@ impl Protocol {
     /// Executes one call. An error is its response, and does not end the session.
     fn execute_call(&mut self, id: u64, call: Option<&mut Call>, limits: &Limits) -> Result<(), ApiError> {
         let Some(identity) = &self.identity else {
-            return Err(ApiError::new(ErrorReason::Bug, "a call was received before Hello").into());
+            return Err(ApiError::new(ErrorReason::Bug, "a call was received before Hello"));
         };
 
         match call {
@@ -227,7 +227,11 @@ impl Protocol {
                 let owner = session_owner(identity, &request.owner)?;
                 if request.outcome_if_detached {
                     let problem = "not supported on a Session stream; use the Unlock RPC";
-                    return Err(ApiError::field(ErrorReason::Unimplemented, "outcome_if_detached", problem).into());
+                    return Err(ApiError::field(
+                        ErrorReason::Unimplemented,
+                        "outcome_if_detached",
+                        problem,
+                    ));
                 }
                 let unlock = requests::take_unlock(owner, request, limits)?;
                 calls::admit_unlock(&self.service, &self.caller, &unlock)?;
@@ -258,7 +262,7 @@ impl Protocol {
 
             Some(Call::List(request)) if request.most_contended => {
                 let problem = "not supported on a Session stream; use the ListLocks RPC";
-                return Err(ApiError::field(ErrorReason::Unimplemented, "most_contended", problem).into());
+                return Err(ApiError::field(ErrorReason::Unimplemented, "most_contended", problem));
             }
             Some(Call::List(request)) => {
                 let ListParameters {
@@ -278,7 +282,7 @@ impl Protocol {
 
             None => {
                 let problem = "missing, or not supported by this server";
-                return Err(ApiError::field(ErrorReason::InvalidSession, "calls.call", problem).into());
+                return Err(ApiError::field(ErrorReason::InvalidSession, "calls.call", problem));
             }
         }
         Ok(())

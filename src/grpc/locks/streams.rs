@@ -291,7 +291,7 @@ impl LockResponses {
         }
         if let Err(failure) = self.stream.check_access(context) {
             self.has_ended = true;
-            return Poll::Ready(Some(Err(self.stream.deny(failure.into()))));
+            return Poll::Ready(Some(Err(self.stream.deny(failure))));
         }
         let item = match ready!(self.events.poll_next_unpin(context)) {
             None => return Poll::Ready(None),
@@ -376,7 +376,7 @@ impl Stream for WatchResponses {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         if let Err(failure) = this.stream.check_access(context) {
-            return Poll::Ready(Some(Err(this.stream.deny(failure.into()))));
+            return Poll::Ready(Some(Err(this.stream.deny(failure))));
         }
         let next = this.events.poll_next_unpin(context).map(|event| match event {
             None => None,

@@ -100,7 +100,7 @@ impl AdminApi {
                 "the {} store does not support backups",
                 self.service.store().info().name
             );
-            return Err(ApiError::new(ErrorReason::Unimplemented, text).into());
+            return Err(ApiError::new(ErrorReason::Unimplemented, text));
         }
         self.service.require_active()?;
         let operation = self.audit_log.start(request, "Backup", json!({}))?;
@@ -190,7 +190,7 @@ async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevo
     let details = force_details(&force, Duration::ZERO);
     let result = match audit_log.start_for("server", "ForceUnlock", details) {
         Ok(operation) => finish_force(operation, service.end_revoked_hold(&due).await),
-        Err(failure) => Err(failure.into()),
+        Err(failure) => Err(failure),
     };
     if let Err(error) = &result {
         tracing::error!(

@@ -341,8 +341,9 @@ mod tests {
     /// does, and the waiter is nested inside these locks.
     fn key(name: &str, holder: &str, waiter: &str, enclosing: Option<&[&str]>) -> KeyTickets {
         let enclosing = enclosing.map(|keys| {
-            let mut locks = EnclosingLocks::default();
-            locks.keys = keys.iter().map(|key| Arc::from(*key)).collect();
+            let locks = EnclosingLocks {
+                keys: keys.iter().map(|key| Arc::from(*key)).collect(),
+            };
             Arc::new(locks)
         });
         KeyTickets {

@@ -42,7 +42,7 @@ pub struct WatchEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchKind {
     /// The state of one key of the snapshot.
-    Snapshot(KeyView),
+    Snapshot(Box<KeyView>),
     /// The snapshot of this shard is complete.
     SnapshotEnd,
     Changed(KeyEvent),
@@ -202,7 +202,7 @@ impl Watcher {
             state.push(shard, position, WatchKind::Resync);
         }
         for view in views {
-            state.push(shard, position, WatchKind::Snapshot(view.clone()));
+            state.push(shard, position, WatchKind::Snapshot(Box::new(view.clone())));
         }
         if last_key.is_some() {
             state.page_requests.insert(shard);

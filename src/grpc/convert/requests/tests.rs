@@ -29,8 +29,8 @@ fn check_refused(reason: ErrorReason, field: &str, change: impl FnOnce(&mut v1::
     let mut request = minimal_request();
     change(&mut request);
     let failure = lock_request(request, &Limits::default()).expect_err(field);
-    assert_eq!(failure.reason(), reason, "{}", failure.to_string());
-    assert!(failure.to_string().starts_with(field), "{}", failure.to_string());
+    assert_eq!(failure.reason(), reason, "{failure}");
+    assert!(failure.to_string().starts_with(field), "{failure}");
 }
 
 /// Goal: fields that are not set have the documented default.

@@ -19,7 +19,7 @@ pub(in crate::grpc) fn watch_response(event: WatchEvent, bytes_max: usize) -> v1
     use v1::watch_locks_response::Event as WatchResponseEvent;
 
     let content = match event.kind {
-        WatchKind::Snapshot(view) => WatchResponseEvent::Snapshot(lock_info(view, bytes_max)),
+        WatchKind::Snapshot(view) => WatchResponseEvent::Snapshot(lock_info(*view, bytes_max)),
         WatchKind::SnapshotEnd => WatchResponseEvent::SnapshotEnd(v1::SnapshotEnd {}),
         WatchKind::Changed(key_event) => WatchResponseEvent::Changed(key_change(&key_event)),
         WatchKind::Resync => WatchResponseEvent::Resync(v1::Resync {}),
