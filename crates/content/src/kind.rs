@@ -13,8 +13,8 @@ const ID: &str = "id";
 pub(crate) enum Kind {
     /// The application has chosen the kind, or it is derived from the id of the directory.
     Fixed(String),
-    /// The directory was created by version 0.1 and has no ID. Its nodes use `layer` until a version 0.2 node adds one.
-    /// Current nodes never add an ID to an existing directory.
+    /// The directory has content but no ID, as in the 0.1 layout. Its nodes use `layer` unless an ID appears. This
+    /// crate never adds an ID to an existing directory.
     WithoutId(Box<Path>),
 }
 

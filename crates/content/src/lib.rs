@@ -85,10 +85,6 @@ pub use ticketlock_client as client;
 pub use ticketlock_refcount as refcount;
 pub use writer::{Committed, Progress, Writer};
 
-/// The name of [`WriterBuilder`] in version 0.1.
-#[deprecated(note = "use `WriterBuilder`")]
-pub type Opening = WriterBuilder;
-
 /// Returns an id that no other call in any process returns.
 fn random_id() -> [u8; 16] {
     use client::platform::{OsRandom, Random as _};

@@ -118,7 +118,7 @@ impl NodeBuilder {
     /// Sets the kind of the resources, which is the first part of the lock keys: 1 to 64 bytes. All nodes that share a
     /// directory must use the same kind. Nodes with the same kind wait for each other, even if they have separate
     /// directories. Default: `layer.` and a random id that is stored in the directory, so only nodes that share it wait;
-    /// `layer` for a directory of version 0.1.
+    /// `layer` for an existing directory without such an id.
     #[must_use]
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.kind = Some(kind.into());

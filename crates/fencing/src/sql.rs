@@ -124,13 +124,6 @@ impl SqlFence {
         format!("INSERT INTO {table} ({key}, {fence}) VALUES ({key_value}, 0) {if_missing}")
     }
 
-    /// The name of [`insert_row`](Self::insert_row) in version 0.1.
-    #[deprecated(note = "use `insert_row`")]
-    #[must_use]
-    pub fn enter(&self) -> String {
-        self.insert_row()
-    }
-
     /// Returns the statement that inserts a row and records the fence in it. Parameters: those of
     /// [`parameters`](Self::parameters) without the last one, with one value for each column.
     ///
@@ -191,13 +184,6 @@ impl SqlFence {
             "SELECT COALESCE({fence}, -1) FROM {table} WHERE {key} = {}",
             self.placeholder(1)
         )
-    }
-
-    /// The name of [`select_seen`](Self::select_seen) in version 0.1.
-    #[deprecated(note = "use `select_seen`")]
-    #[must_use]
-    pub fn seen(&self) -> String {
-        self.select_seen()
     }
 
     /// Returns the error for a guarded statement that has changed no row. `seen` is the result of

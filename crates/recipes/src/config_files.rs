@@ -116,21 +116,12 @@ with_stores!(ProviderFile {
     default_retry_count: Option<u32>,
     #[serde(alias = "DefaultRetryDelay")]
     default_retry_delay: Option<WrittenDuration>,
-    /// Version 0.1 had this field at the top level instead of in the `mysql` and `postgres` sections.
-    table_name: Option<String>,
 });
 
 impl From<ProviderFile> for LockConfig {
     fn from(file: ProviderFile) -> Self {
         let default = Self::default();
-        let mut stores = file.stores();
-        for database in [&mut stores.mysql, &mut stores.postgres] {
-            if let Some(name) = &file.table_name
-                && database.table_name == default.stores.mysql.table_name
-            {
-                database.table_name.clone_from(name);
-            }
-        }
+        let stores = file.stores();
         let has_database =
             file.mysql.is_some() || file.postgres.is_some() || file.redis.is_some() || file.etcd.is_some();
         Self {

@@ -60,7 +60,3 @@ pub use request::{AcquireRequest, Mode, OnPosition};
 pub use store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
 pub use stores::*;
 pub use stores_config::{EtcdConfig, RedisConfig, Secret, SqlConfig, StoresConfig, TlsConfig};
-
-/// The name of [`Stores`] in version 0.1.
-#[deprecated(note = "use `Stores`")]
-pub type Backends = Stores;

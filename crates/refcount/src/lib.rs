@@ -47,10 +47,6 @@ pub use memory::MemoryStorage;
 pub use rules::{Operation, OperationResult, Refused, SkipReason};
 pub use storage::{RefCountStorage, StorageError};
 
-/// The name of [`OperationResult`] in version 0.1.
-#[deprecated(note = "use `OperationResult`")]
-pub type Ended = OperationResult;
-
 /// Bound: the maximum length of a resource id in bytes. The minimum is 1.
 pub const RESOURCE_ID_BYTES_MAX: usize = 4096;
 /// Bound: the maximum length of a node id in bytes. The minimum is 1. The lock server has the same limit for an owner.

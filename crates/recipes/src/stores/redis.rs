@@ -62,8 +62,8 @@ pub struct RedisStore {
     subscriber: Mutex<Option<Subscriber>>,
 }
 
-// Earlier versions implemented this trait, so it is part of the API. The compiler no longer infers it, because the
-// store shares its reloadable credentials.
+// Applications use the store inside `catch_unwind`. The compiler does not infer this trait, because the store shares
+// its reloadable credentials.
 impl std::panic::UnwindSafe for RedisStore {}
 
 struct RedisLink {
