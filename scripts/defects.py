@@ -304,7 +304,7 @@ DEFECTS = [
     ("overtaken-granted", "no skipped overtaken ticket is granted", RULES + "operators/promotions.rs",
      "overtaken.iter().take(SKIPPED_MAX).rev()", "overtaken.iter().take(SKIPPED_MAX)", CORE),
     ("rollback-not-shown", "show names the commit of the latest success", "src/cli/read/state.rs",
-     "describe_record(key, &details.jobs, &runs)", "describe_record(key, &details.jobs, &[])", [*COMMAND, "have_their_versions"]),
+     "describe_record(key, info.jobs.as_deref(), &runs)", "describe_record(key, info.jobs.as_deref(), &[])", [*COMMAND, "have_their_versions"]),
     ("free-in-delay", "a free key would be granted", RULES + "reads/availability.rs",
      "Availability::LockDelay", "Availability::Free", CORE),
     ("restore-lacks-runs", "a restored partition copies the runs that it has received", "crates/core/src/partition.rs",

@@ -22,7 +22,6 @@ const UNKNOWN: &str = "unknown";
 pub enum Error {
     /// The server declined to grant the lock, for example because the key was busy or the wait timed out. This happens
     /// in normal operation, and does not indicate a fault.
-    // Parsed text: the GitLab template matches `not acquired:` and the owner after it in the CLI's output.
     #[error("not acquired: {reason}{}", in_parentheses(obstacle.as_ref()))]
     NotAcquired {
         /// Why the lock was not granted.
@@ -308,10 +307,13 @@ impl Error {
         Self::from_client(FailureKind::TimedOut, "NO_ANSWER", message)
     }
 
-    /// The error for a server that is too old to support `options`.
-    pub(crate) fn too_old_for(options: &str) -> Self {
-        let message = format!("the server is too old for {options}; upgrade the server");
-        Self::from_client(FailureKind::Unimplemented, "UNIMPLEMENTED", message)
+    /// The error for a server whose `version` is older than `oldest`, the first that this client supports.
+    pub(crate) fn server_too_old(endpoint: &str, version: &str, oldest: &str) -> Self {
+        let message = format!(
+            "the server at {endpoint} runs version {version}, but this client needs {oldest} or later; upgrade the \
+             server"
+        );
+        Self::from_client(FailureKind::FailedPrecondition, "SERVER_TOO_OLD", message)
     }
 
     /// The error for two endpoints whose servers are independent of each other.
@@ -341,8 +343,7 @@ impl Failure {
             "UNAUTHENTICATED" => {
                 Some("Check the access token, or get a new one with `ticketlock invite` and `ticketlock join`")
             }
-            // In released server versions, only the message text shows that the call had no access token.
-            // Parsed text: it must match the end of the server's message exactly.
+            // Only this suffix of the server's message shows that the call had no access token.
             "PERMISSION_DENIED" if self.message.ends_with("clients without a token are anonymous") => Some(
                 "Set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting \
                  client.env; in code, you can also use `token_file`",
@@ -404,7 +405,7 @@ impl From<Status> for Error {
             } else if detail.type_url.ends_with("/google.rpc.RetryInfo")
                 && let Ok(info) = RetryInfo::decode(detail.value.as_slice())
             {
-                failure.retry_after = info.retry_delay.map(crate::convert::duration);
+                failure.retry_after = info.retry_delay.and_then(|delay| delay.try_into().ok());
             }
         }
 
@@ -419,7 +420,7 @@ impl From<ticketlock_proto::v1::SessionError> for Error {
             reason: wire.reason,
             message: wire.message,
             metadata: wire.metadata.into_iter().collect(),
-            retry_after: wire.retry_after.map(crate::convert::duration),
+            retry_after: wire.retry_after.and_then(|delay| delay.try_into().ok()),
         }))
     }
 }

@@ -45,8 +45,7 @@
 //! - To lock without an async runtime, use [`blocking::Client::run`].
 //! - To reject a request that would deadlock, set [`detect_deadlock`](LockBuilder::detect_deadlock).
 //! - To administer the server, use the methods of [`Client`], which cover the operations of the CLI. For example,
-//!   [`get_with_details`](Client::get_with_details) returns a key's job record, and [`forget`](Client::forget) corrects
-//!   it.
+//!   [`get`](Client::get) returns a key's job record, and [`forget`](Client::forget) corrects it.
 //!
 //! # Guarantees
 //!
@@ -103,7 +102,6 @@ pub mod blocking;
 mod calls;
 mod client;
 mod clock;
-mod compat_0_1;
 mod convert;
 mod error;
 mod lock;
@@ -111,7 +109,6 @@ mod log;
 mod net;
 #[doc(hidden)]
 pub mod platform;
-mod released;
 mod session;
 mod types;
 mod work;
@@ -123,17 +120,15 @@ pub use calls::watch::Watch;
 pub use calls::{Backup, UnlockReport};
 pub use client::Client;
 pub use client::builder::ClientBuilder;
-pub use compat_0_1::*;
 pub use error::{ConnectFailure, Error, Failure, FailureKind};
 pub use lock::guard::{Guard, GuardEvent, GuardEvents};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
 pub use net::tls::ClientTls;
-pub use types::control::{
-    Availability, Freeze, FreezeScope, Frozen, FrozenKeys, KeyQueue, LockDetails, NestedWait, Pool, PoolMember,
-    PoolSize, Promoted, Promotion, Thawed, WaitDetails,
-};
+pub use types::control::{Frozen, FrozenKeys, NestedWait, Pool, PoolMember, PoolSize, Promoted, Thawed};
 pub use types::explanation::{Explanation, WaitStep};
+pub use types::freeze::{Freeze, FreezeScope, Promotion};
 pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary, MonitoredJob};
+pub use types::key_state::{Availability, Holder, LockInfo, Queued, WaitReason, Waiter};
 pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use types::watch_events::*;
 pub use types::*;

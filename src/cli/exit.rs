@@ -7,7 +7,7 @@ use ticketlock_client::{Error, FailureKind};
 
 /// Wrong usage, or a value that the server rejects (EX_USAGE).
 pub const USAGE: u8 = 64;
-/// No server could be reached, or it is not ready (EX_UNAVAILABLE).
+/// No server could be reached, or it is not ready or too old (EX_UNAVAILABLE).
 pub const UNAVAILABLE: u8 = 69;
 /// The lock was not acquired (EX_TEMPFAIL).
 pub const NOT_ACQUIRED: u8 = 75;
@@ -45,6 +45,7 @@ pub fn code_of_client_error(error: &Error) -> u8 {
         Error::Argument(_) => USAGE,
         Error::NotAcquired { .. } => NOT_ACQUIRED,
         Error::Lost(_) => LOST,
+        _ if error.reason() == "SERVER_TOO_OLD" => UNAVAILABLE,
         Error::Failed(failure) if !error.is_unavailable() => match failure.kind {
             FailureKind::InvalidArgument
             | FailureKind::AlreadyExists

@@ -182,10 +182,10 @@ async fn a_retry_from_another_process_acknowledges_the_grant() {
 
     let second = granted.server.client("worker").await;
     let guard = lock(&second).await.expect("the same lock");
-    let (state, details) = second.get_with_details("k").await.expect("answered");
+    let state = second.get("k").await.expect("answered");
     let holder = state.holders.first().expect("a holder");
     assert_eq!(holder.fencing_token, guard.fencing_token());
-    assert!(details.unacknowledged_grants.is_empty(), "{details:?}");
+    assert_eq!(holder.withdrawn_in, None);
 }
 
 /// The server's wait timeout starts when the request arrives, so the client's expires first.

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tonic::Code;
 
 use crate::client::state::ClientState;
 use crate::error::{ConnectFailure, Error};
@@ -43,8 +42,6 @@ impl ClientState {
         let request = self.with_timeout(v1::GetServerInfoRequest {});
         let boot_id = match LockServiceClient::new(channel.clone()).get_server_info(request).await {
             Ok(answer) => answer.into_inner().boot_id,
-            // Older servers report no boot ID on either the port or the socket, so two of them cannot be told apart.
-            Err(status) if status.code() == Code::Unimplemented => Vec::new(),
             Err(status) => return Err(failed(Error::from(status).to_string())),
         };
         if boot_id != info.boot_id {

@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::client::state::{ClientState, answer_within};
 use crate::net::channel::Channel;
 use crate::platform::random_fraction;
-use crate::types::Holder;
+use crate::types::key_state::Holder;
 use crate::types::watch_events::{LockEventKind, WatchChange};
 use crate::{Error, convert};
 
@@ -246,7 +246,7 @@ impl FollowerTask {
                 call.await?
             }
         };
-        Ok(convert::lock_info(answer.lock.unwrap_or_default()).holders)
+        Ok(convert::keys::lock_info(answer.lock.unwrap_or_default()).holders)
     }
 
     fn confirm(&self, holders: Vec<Holder>) {
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     fn snapshot(key: &str) -> WatchChange {
-        WatchChange::Snapshot(convert::lock_info(v1::LockInfo {
+        WatchChange::Snapshot(convert::keys::lock_info(v1::LockInfo {
             key: key.to_owned(),
             ..Default::default()
         }))

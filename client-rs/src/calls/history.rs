@@ -64,7 +64,7 @@ pub struct History {
     /// The partition (the part of the keyspace assigned to this server) that the result covers. `None` if the store is
     /// not partitioned.
     pub scope: Option<PartitionScope>,
-    /// Which events may be missing from the history. `None` if the server is too old to report this.
+    /// Which events may be missing from the history. `None` if the response does not say.
     pub gaps: Option<HistoryGaps>,
 }
 
@@ -109,17 +109,13 @@ impl Client {
     /// kind.
     ///
     /// # Errors
-    /// Fails if the query is malformed, or if the server does not respond or is too old for it.
+    /// Fails if the query is malformed or the server does not respond.
     pub async fn search_history(&self, query: HistoryQuery) -> Result<History, Error> {
         let HistoryQuery(request) = query;
         // At most one of the key and the prefix is set. It determines which partition to query.
         let key_or_prefix = format!("{}{}", request.key, request.prefix);
-        let has_filter = request.only_failures || request.only_runs;
         let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
         let answer: v1::GetHistoryResponse = self.query(&key_or_prefix, request, call).await?;
-        if has_filter && !answer.knows_runs {
-            return Err(Error::too_old_for("the only_failures and only_runs history filters"));
-        }
         Ok(History {
             events: answer.events.into_iter().map(convert::events::past_event).collect(),
             has_more: answer.has_more,

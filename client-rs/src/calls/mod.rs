@@ -25,13 +25,9 @@ use crate::client::Client;
 use crate::client::runtime::Background;
 use crate::client::state::ClientState;
 use crate::net::channel::Channel;
-use crate::net::probe;
-use crate::types::control::LockDetails;
 use crate::types::explanation::Explanation;
-use crate::types::{
-    Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, ServerWarning, TokenCheck,
-    UnlockResult,
-};
+use crate::types::key_state::{Holder, LockInfo};
+use crate::types::{Drained, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult};
 use crate::{Error, convert};
 
 /// How long a detach is retried after retryable errors, such as an outage. Same as the timeout of an unlock.
@@ -52,7 +48,8 @@ pub struct UnlockReport {
 
 impl ClientState {
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
-        self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
+        let call = |channel, request| async move { LockServiceClient::new(channel).get_server_info(request).await };
+        self.unary(v1::GetServerInfoRequest {}, call).await
     }
 
     /// Returns an `AdminService` stub for the current server.
@@ -159,7 +156,7 @@ impl Client {
             detach: false,
         };
         let renewing = self.run_for(key, item, move |inner, item| async move {
-            inner.send_renew(inner.owner_for_tokens(), item).await
+            inner.send_renew(String::new(), item).await
         });
         let renewed = renewing.await?;
         let result = convert::renew(&renewed)?;
@@ -188,9 +185,6 @@ impl Client {
     /// - If it did, the server records `outcome`, as [`unlock_token`](Self::unlock_token) does.
     /// - If it did not, the server records a failure, and the `bool` in the result is true.
     ///
-    /// If the server or the holder runs version 0.4, a holder that has disappeared may be treated as detached. Servers
-    /// older than 0.4 always record `outcome`.
-    ///
     /// # Errors
     /// The same errors as `unlock_token`.
     pub async fn unlock_for_holder(
@@ -211,7 +205,7 @@ impl Client {
     ///
     /// This works like [`unlock_for_holder`](Self::unlock_for_holder) with a success, except that a job
     /// ([`once`](crate::LockBuilder::once) or [`sequence`](crate::LockBuilder::sequence)) is recorded as failed.
-    /// Servers up to version 0.12 record the success of a detached job too.
+    /// A 0.12.0 server records the success of a detached job too.
     ///
     /// # Errors
     /// The same errors as [`unlock_token`](Self::unlock_token).
@@ -255,7 +249,6 @@ impl Client {
     fn unlock_request(&self, key: &str, token: u64, outcome: Outcome) -> v1::UnlockRequest {
         v1::UnlockRequest {
             key: key.to_owned(),
-            owner: self.inner.owner_for_tokens(),
             fencing_token: token,
             outcome: Some(convert::outcome_to_wire(outcome)),
             unlock_id: self.inner.request_id().to_vec(),
@@ -278,19 +271,13 @@ impl Client {
     /// [`lock_delay`](crate::LockBuilder::lock_delay) that the request set.
     ///
     /// # Errors
-    /// Fails if the server does not respond, or runs version 0.2 or older.
+    /// Fails if the server does not respond.
     pub async fn abandon(&self, key: &str, request_id: [u8; 16]) -> Result<UnlockResult, Error> {
         let request = v1::UnlockRequest {
             key: key.to_owned(),
             owner: self.inner.owner.clone(),
             request_id: request_id.to_vec(),
             abandoned: true,
-            // A server that does not support `abandoned` rejects this outcome. Without it, that server would treat the
-            // call as a normal unlock and skip the lock delay.
-            outcome: Some(v1::Outcome {
-                status: v1::OutcomeStatus::Lost.into(),
-                note: String::new(),
-            }),
             ..Default::default()
         };
         convert::unlock(self.send_unlock(request).await?)
@@ -313,24 +300,13 @@ impl Client {
         Ok(convert::token_check(self.unary(key, request, call).await?))
     }
 
-    /// Returns the state of a key, including its holders and waiters. Both lists are empty for an unused key.
+    /// Returns the state of a key: its holders and waiters, its job results, and whether it is frozen. Both lists are
+    /// empty for an unused key.
     ///
     /// # Errors
     /// Fails if the key is malformed or the server does not respond.
     pub async fn get(&self, key: &str) -> Result<LockInfo, Error> {
-        let (info, _) = self.get_with_details(key).await?;
-        Ok(info)
-    }
-
-    /// Returns the state of a key like [`get`](Self::get), plus its [`LockDetails`], such as job results and whether an
-    /// operator has blocked new grants or reordered the queue.
-    ///
-    /// # Errors
-    /// The same errors as `get`.
-    pub async fn get_with_details(&self, key: &str) -> Result<(LockInfo, LockDetails), Error> {
-        let wire = with_largest_page(|size| self.get_with_limit(key, size)).await?;
-        let details = LockDetails::new(&wire);
-        Ok((convert::lock_info(wire), details))
+        with_largest_page(|size| self.get_with_limit(key, size)).await
     }
 
     /// Returns the holders of a key. This is cheaper than [`get`](Self::get) if many clients wait.
@@ -338,24 +314,13 @@ impl Client {
     /// # Errors
     /// Fails if the key is malformed or the server does not respond.
     pub async fn holders(&self, key: &str) -> Result<Vec<Holder>, Error> {
-        let (holders, _) = self.holders_with_details(key).await?;
-        Ok(holders)
+        Ok(self.get_with_limit(key, 1).await?.holders)
     }
 
-    /// Returns the [`holders`](Self::holders) of a key, plus its [`LockDetails`], such as job results.
-    ///
-    /// [`LockDetails::promotions`] (requests that an operator moved to the front of the queue) may be incomplete,
-    /// because this call reads only the holders and the first waiter.
-    ///
-    /// # Errors
-    /// Fails if the key is malformed or the server does not respond.
-    pub async fn holders_with_details(&self, key: &str) -> Result<(Vec<Holder>, LockDetails), Error> {
-        let wire = self.get_with_limit(key, 1).await?;
-        let details = LockDetails::new(&wire);
-        Ok((convert::lock_info(wire).holders, details))
-    }
-
-    async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<v1::LockInfo, Error> {
+    /// Implements [`get`](Self::get) with a limit for the listed waiters. For the CLI, whose waiters must not each read
+    /// the whole queue.
+    #[doc(hidden)]
+    pub async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<LockInfo, Error> {
         let request = v1::GetLockRequest {
             key: key.to_owned(),
             owner: self.inner.owner.clone(),
@@ -363,7 +328,7 @@ impl Client {
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
         let answer: v1::GetLockResponse = self.query(key, request, call).await?;
-        Ok(answer.lock.unwrap_or_default())
+        Ok(convert::keys::lock_info(answer.lock.unwrap_or_default()))
     }
 
     /// Returns the wait-for graph of a key: who holds it, which keys those holders are waiting for, and so on.
@@ -373,7 +338,7 @@ impl Client {
     pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
         let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
-        Ok(Explanation::new(self.query(key, request, call).await?))
+        Ok(convert::keys::explanation(self.query(key, request, call).await?))
     }
 
     /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,
@@ -408,7 +373,7 @@ impl Client {
         loop {
             let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
             let page: v1::ListLocksResponse = self.query(prefix, request.clone(), call).await?;
-            found.extend(page.locks.into_iter().map(convert::lock_info));
+            found.extend(page.locks.into_iter().map(convert::keys::lock_info));
             if page.next_page_token.is_empty() {
                 return Ok((found, page.scope.map(convert::scope)));
             }
@@ -429,55 +394,13 @@ impl Client {
         self.inner.connections.is_local()
     }
 
-    /// Returns the version of the server, its limits and other information.
+    /// Returns the server's version, role, warnings and limits.
     ///
     /// # Errors
     /// Fails if the server does not respond.
     pub async fn server_info(&self) -> Result<ServerInfo, Error> {
         self.run(|inner| async move { Ok(convert::server_info(inner.get_server_info().await?)) })
             .await
-    }
-
-    /// Like [`server_info`](Self::server_info), but also returns the ID of the server process, for the CLI. Both come
-    /// from one response, because a load balancer can send each call to a different server.
-    #[doc(hidden)]
-    pub async fn server_info_and_boot_id(&self) -> Result<(ServerInfo, Vec<u8>), Error> {
-        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
-        let boot_id = info.boot_id.clone();
-        Ok((convert::server_info(info), boot_id))
-    }
-
-    /// Returns the name of the partition (the part of the keyspace) that this server is responsible for, or `None` if
-    /// the keyspace is not partitioned.
-    ///
-    /// # Errors
-    /// Fails if the server does not respond.
-    pub async fn partition(&self) -> Result<Option<String>, Error> {
-        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
-        if info.partition.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(info.partition))
-    }
-
-    /// Returns how much longer grants are paused, or `None` if they are not. The server pauses grants when it may have
-    /// lost locks in a crash.
-    ///
-    /// # Errors
-    /// Fails if the server does not respond.
-    pub async fn paused_for(&self) -> Result<Option<Duration>, Error> {
-        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
-        Ok(info.paused_for.and_then(|left| left.try_into().ok()))
-    }
-
-    /// Returns the server's active warnings, such as slow commits. Servers up to version 0.4.0 report none.
-    ///
-    /// # Errors
-    /// Fails if the server does not respond.
-    pub async fn warnings(&self) -> Result<Vec<ServerWarning>, Error> {
-        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
-        let from_wire = |v1::ServerWarning { kind, message }| ServerWarning { kind, message };
-        Ok(info.warnings.into_iter().map(from_wire).collect())
     }
 
     /// Streams a point-in-time backup of the server's store. Concatenate the chunks into a file for

@@ -1,12 +1,10 @@
 //! Operator calls on locks, such as revoking, cancelling and manual holds. They use the server's Unix admin socket, or
 //! fall back to the client's access token.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use ticketlock_proto::v1;
-use tonic::Code;
 
 use crate::client::Client;
 use crate::client::state::ClientState;
@@ -25,27 +23,25 @@ pub struct ManualHold {
     /// When the hold expires, whether granted or still queued, on the server's clock.
     pub until: SystemTime,
     /// True if the key has a pool (a semaphore with named permits), so you can [`reserve`](Client::reserve) single
-    /// permits instead of the whole key. Always false if the server is too old to report this.
+    /// permits instead of the whole key.
     pub has_pool: bool,
 }
 
-/// The result of [`Client::extend_hold_and_report`].
+/// The result of [`Client::extend_hold`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExtendedHold {
     /// The new expiry time, on the server's clock.
     pub until: SystemTime,
-    /// Set if you extended a lock that another operator had taken with [`Client::hold`] or [`Client::reserve`]. Always
-    /// `None` if the server is too old to report this.
+    /// Set if you extended a lock that another operator had taken with [`Client::hold`] or [`Client::reserve`].
     pub foreign: Option<ForeignHold>,
 }
 
-/// The result of [`Client::release_hold_and_report`].
+/// The result of [`Client::release_hold`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReleasedHold {
-    /// Set if you released a lock that another operator had taken with [`Client::hold`] or [`Client::reserve`]. Always
-    /// `None` if the server is too old to report this.
+    /// Set if you released a lock that another operator had taken with [`Client::hold`] or [`Client::reserve`].
     pub foreign: Option<ForeignHold>,
 }
 
@@ -88,130 +84,59 @@ pub struct PendingRevoke {
     pub left: Duration,
 }
 
-/// The gRPC method paths of an operator RPC, which can differ between the admin socket and the client port.
-#[derive(Clone, Copy)]
-pub(crate) struct CallPaths {
-    /// The path on the admin socket. Servers up to version 0.2 serve only this path.
-    socket: &'static str,
-    /// The path on the client port.
-    port: &'static str,
-}
-
-impl CallPaths {
-    /// For an RPC that has the same path on the admin socket and the client port.
-    pub(crate) const fn same(path: &'static str) -> Self {
-        Self {
-            socket: path,
-            port: path,
-        }
-    }
-}
-
-const FORCE_UNLOCK: CallPaths = CallPaths {
-    socket: "/ticketlock.v1.AdminService/ForceUnlock",
-    port: "/ticketlock.v1.OperatorService/ForceUnlock",
-};
-const CANCEL_TICKET: CallPaths = CallPaths {
-    socket: "/ticketlock.v1.AdminService/CancelTicket",
-    port: "/ticketlock.v1.OperatorService/CancelTicket",
-};
-const HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/Hold");
-const EXTEND_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ExtendHold");
-const RELEASE_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ReleaseHold");
+const FORCE_UNLOCK: &str = "/ticketlock.v1.OperatorService/ForceUnlock";
+const CANCEL_TICKET: &str = "/ticketlock.v1.OperatorService/CancelTicket";
+const HOLD: &str = "/ticketlock.v1.OperatorService/Hold";
+const EXTEND_HOLD: &str = "/ticketlock.v1.OperatorService/ExtendHold";
+const RELEASE_HOLD: &str = "/ticketlock.v1.OperatorService/ReleaseHold";
+const END_PAUSE: &str = "/ticketlock.v1.ControlService/EndPause";
 
 impl ClientState {
-    /// Sends an operator RPC so that it takes effect at most once. Prefers the admin socket, and falls back to the
-    /// client port if the socket is unavailable or lacks the RPC and the client has an access token. If `option` is
-    /// set, fails instead of sending the request to a version 0.1 server, which would ignore that option.
-    async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
+    /// Sends an operator RPC without retries, so that it takes effect at most once.
+    async fn operate<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Error>
     where
-        Q: Message + Clone + 'static,
+        Q: Message + 'static,
         A: Message + Default + 'static,
     {
         let info = self.get_server_info().await?;
-        if let Some(option) = option {
-            self.check_server_knows(option)?;
-        }
-
-        let has_token = self.transport.token.is_some();
-        // With a token, skip this attempt if no socket is advertised, as with a remote server. The admin RPC would go
-        // to the client port, where the server would log it as rejected.
-        if !has_token || !info.admin_socket.is_empty() {
-            let socket_error = match self.admin_channel(&info).await {
-                Ok(channel) => {
-                    let response = channel.unary(paths.socket, self.with_timeout(request.clone())).await;
-                    match response.map_err(Error::from) {
-                        Ok(response) => return Ok(response.into_inner()),
-                        Err(error) if error.reason() == "UNIMPLEMENTED" => error,
-                        Err(error) => return Err(error),
-                    }
-                }
-                Err(error) => error,
-            };
-            if !has_token {
-                return Err(socket_error);
-            }
-        }
-
-        let (channel, _) = self.connections.unary_channel()?;
-        let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
-        let response = match send(paths.port).await {
-            // Up to version 0.2, a server that treats all clients as operators has no admin socket, and serves the
-            // socket's method path on its client port.
-            Err(status) if status.code() == Code::Unimplemented && info.admin_socket.is_empty() => {
-                send(paths.socket).await?
-            }
-            response => response?,
+        let channel = match self.admin_channel(&info).await {
+            Ok(channel) => channel,
+            // The socket is unavailable, but the access token may permit the call on the client port.
+            Err(_) if self.transport.token.is_some() => self.connections.unary_channel()?.0,
+            Err(error) => return Err(error),
         };
-        Ok(response.into_inner())
+        Ok(channel.unary(path, self.with_timeout(request)).await?.into_inner())
     }
 }
 
 impl Client {
     /// Sends an operator RPC to the partition that owns `key`, which can also be a prefix.
-    pub(crate) async fn operate<Q, A>(&self, paths: CallPaths, key: &str, request: Q) -> Result<A, Error>
-    where
-        Q: Message + Clone + 'static,
-        A: Message + Default + 'static,
-    {
-        self.operate_with_option(paths, key, request, None).await
-    }
-
-    /// Like [`operate`](Self::operate), but fails on a version 0.1 server if `option` is set. `option` names a request
-    /// option that this version would silently ignore.
-    async fn operate_with_option<Q, A>(
-        &self,
-        paths: CallPaths,
-        key: &str,
-        request: Q,
-        option: Option<&'static str>,
-    ) -> Result<A, Error>
+    pub(crate) async fn operate<Q, A>(&self, path: &'static str, key: &str, request: Q) -> Result<A, Error>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
         self.run_for(key, request, move |inner, request| async move {
-            inner.operate(paths, request, option).await
+            inner.operate(path, request).await
         })
         .await
     }
 
-    /// Makes the connected server grant locks again, ending the safety [pause](Self::paused_for) that follows possible
-    /// data loss. Returns the time that the pause had left, or `None` if there was no pause.
+    /// Makes the connected server grant locks again, ending the safety [pause](crate::ServerInfo::paused_for) that
+    /// follows possible data loss. Returns the time that the pause had left, or `None` if there was no pause.
     ///
     /// The server may have forgotten locks that clients are still using. Stop those clients first, or two clients may
     /// hold the same lock.
     ///
     /// # Errors
     /// Fails if `reason` is empty, the client lacks permission to revoke locks on all keys, or the server does not
-    /// respond or does not support the call.
+    /// respond.
     pub async fn end_pause(&self, reason: &str, by: &str) -> Result<Option<Duration>, Error> {
-        let paths = CallPaths::same("/ticketlock.v1.ControlService/EndPause");
         let request = v1::EndPauseRequest {
             reason: reason.to_owned(),
             by: by.to_owned(),
         };
-        let ended = self.run(move |inner| async move { inner.operate(paths, request, None).await });
+        let ended = self.run(move |inner| async move { inner.operate(END_PAUSE, request).await });
         let answer: v1::EndPauseResponse = ended.await?;
         Ok(answer.pause_left.and_then(|left| left.try_into().ok()))
     }
@@ -268,16 +193,14 @@ impl Client {
             by: by.to_owned(),
             within: Some(convert::duration_to_wire(within)),
         };
-        let option = if within.is_zero() { None } else { Some("revoke") };
-        convert::force_unlock(self.operate_with_option(FORCE_UNLOCK, key, request, option).await?)
+        convert::force_unlock(self.operate(FORCE_UNLOCK, key, request).await?)
     }
 
     /// Returns the holders of `key` that an operator has asked to unlock with [`revoke`](Self::revoke), and how long
     /// each has left. Only the first 100 holders are checked.
     ///
     /// # Errors
-    /// Fails if the key is malformed, the client may not inspect it, or the server does not respond or runs version
-    /// 0.2 or older.
+    /// Fails if the key is malformed, the client may not inspect it, or the server does not respond.
     pub async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, Error> {
         let request = v1::GetKeyReportRequest { key: key.to_owned() };
         let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
@@ -305,8 +228,7 @@ impl Client {
     /// [`hold`](Self::hold). Call [`pool`](Self::pool) to see which members were assigned.
     ///
     /// # Errors
-    /// The same errors as `hold`. Also fails if the key has no pool with at least `permits` members, or with
-    /// `UNIMPLEMENTED` if the server is too old.
+    /// The same errors as `hold`. Also fails if the key has no pool with at least `permits` members.
     pub async fn reserve(
         &self,
         key: &str,
@@ -317,11 +239,6 @@ impl Client {
     ) -> Result<ManualHold, Error> {
         if permits == 0 {
             return Err(Error::Argument("permits: expected at least 1, got 0".to_owned()));
-        }
-        // An older server would ignore `permits` and lock the whole pool.
-        let get_info = |inner: Arc<ClientState>, ()| async move { inner.get_server_info().await };
-        if !self.run_for(key, (), get_info).await?.knows_reservations {
-            return Err(Error::too_old_for("reserving pool members"));
         }
         self.send_hold(key, permits, duration, reason, by).await
     }
@@ -358,7 +275,7 @@ impl Client {
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
-    pub async fn extend_hold_and_report(
+    pub async fn extend_hold(
         &self,
         key: &str,
         ticket: Option<u64>,
@@ -388,7 +305,7 @@ impl Client {
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
-    pub async fn release_hold_and_report(
+    pub async fn release_hold(
         &self,
         key: &str,
         ticket: Option<u64>,

@@ -32,12 +32,8 @@ impl ClientState {
         let Ok(socket) = self.admin_channel(&info).await else {
             return Ok(None);
         };
-        match answer_within(self.call_timeout, call(socket.clone())).await {
-            Ok(answer) => Ok(Some((answer, socket))),
-            // Servers up to version 0.4 support only some queries on the admin socket.
-            Err(error) if error.reason() == "UNIMPLEMENTED" => Ok(None),
-            Err(error) => Err(error),
-        }
+        let answer = answer_within(self.call_timeout, call(socket.clone())).await?;
+        Ok(Some((answer, socket)))
     }
 
     /// Returns true if the client lacks the `inspect` permission for `prefix`. Checks the client's permissions instead
@@ -47,7 +43,7 @@ impl ClientState {
         let summary: v1::GetServerSummaryResponse = match self.unary(v1::GetServerSummaryRequest {}, call).await {
             Ok(summary) => summary,
             Err(error) if error.is_retryable() => return Err(error),
-            // Servers up to version 0.2 do not support this RPC.
+            // The server or a proxy denies this RPC. The query may still be permitted, or fails with its own error.
             Err(_) => return Ok(false),
         };
         let allows = |rule: &v1::PrefixPermission| rule.permission == "inspect" && prefix.starts_with(&rule.prefix);

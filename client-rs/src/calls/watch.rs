@@ -15,7 +15,7 @@ use crate::client::runtime::Background;
 use crate::client::state::ClientState;
 use crate::net::connections::CountedChannel;
 use crate::types::PartitionScope;
-use crate::types::watch_events::{EventDetails, WatchEvent};
+use crate::types::watch_events::WatchEvent;
 use crate::{Error, convert};
 
 impl Client {
@@ -77,16 +77,12 @@ impl Watch {
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
+}
 
-    /// Returns the [`next`](Self::next) event, plus details on why a lock or queued request ended.
-    ///
-    /// # Errors
-    /// The same errors as `next`.
-    pub async fn next_with_details(&mut self) -> Option<Result<(WatchEvent, EventDetails), Error>> {
-        poll_fn(|context| self.poll_event(context)).await
-    }
+impl Stream for Watch {
+    type Item = Result<WatchEvent, Error>;
 
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<(WatchEvent, EventDetails), Error>>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while let Some(message) = ready!(Pin::new(&mut self.events).poll_next(context)) {
             let mut message = message?;
             if let Some(scope) = message.scope.take() {
@@ -98,13 +94,5 @@ impl Watch {
             }
         }
         Poll::Ready(None)
-    }
-}
-
-impl Stream for Watch {
-    type Item = Result<WatchEvent, Error>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_event(context).map_ok(|(event, _)| event)
     }
 }

@@ -415,6 +415,7 @@ impl ClientBuilder {
     /// [`Error::Connect`] if no server responds. [`Error::Argument`] if an endpoint, the owner or a certificate is
     /// invalid, or if two settings conflict. [`Error::Failed`] with the reason `DIFFERENT_STORES` if two endpoints lead
     /// to independent servers, which could both grant the same lock.
+    /// Fails with `SERVER_TOO_OLD`, without retrying, if the active server is older than 0.12.0.
     pub async fn connect(mut self) -> Result<Client, Error> {
         let owner = self.complete_settings()?;
         let background = Background::choose(self.handle.take())?;

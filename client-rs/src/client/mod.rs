@@ -52,7 +52,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if the endpoint is not of the form
-    /// `http://HOST:PORT` or `https://HOST[:PORT]`.
+    /// `http://HOST:PORT` or `https://HOST[:PORT]`, and `SERVER_TOO_OLD` if the server is older than 0.12.0.
     pub async fn connect(endpoint: impl Into<String>) -> Result<Self, Error> {
         Self::builder().endpoint(endpoint).connect().await
     }
@@ -174,7 +174,7 @@ impl Client {
     /// Uncontended keys in the same keyspace partition are batched, as many as fit in one message and at most 100. Ten
     /// keys typically take one round trip, but 100 keys that contain UUIDs take 5 to 19, and 500 take 45 or more. Each
     /// key takes its own round trip with `once`, `sequence`, `record_run`, `newest`, `min_hold`, `lock_delay`,
-    /// `request_id`, [`SameOwner::Reenter`](crate::SameOwner::Reenter), `plain_streams` or an older server.
+    /// `request_id`, [`SameOwner::Reenter`](crate::SameOwner::Reenter) or `plain_streams`.
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-/// Bound: the number of cached prefixes. A store has at most 1,000, but older servers omit the prefix from redirects,
-/// so each key then needs its own entry.
+/// Bound: the number of cached prefixes. A store has at most 1,000 at a time, but the cache can still hold prefixes
+/// from earlier assignments.
 const PREFIXES_MAX: usize = 2_000;
 
 /// Maps key prefixes to clients. `C` is the client for one partition.

@@ -108,7 +108,7 @@ impl ClientState {
         Q: Clone + Send,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        self.limit_lookup(self.connections.find_first_server()).await?;
+        self.limit_lookup(self.connections.ensure_server()).await?;
         let mut retries = 0;
         let mut may_have_side_effects = false;
         loop {
@@ -154,7 +154,7 @@ impl ClientState {
         limit: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<(A, CountedChannel), Error> {
-        self.connections.find_first_server().await?;
+        self.connections.ensure_server().await?;
         let mut retries = 0;
         loop {
             let (reserved, generation) = self.connections.reserve_channel()?;

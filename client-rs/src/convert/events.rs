@@ -2,44 +2,36 @@
 
 use ticketlock_proto::v1;
 
-use crate::convert::{UNKNOWN_CAPACITY, duration, lock_info, lost, mode, outcome, refusal, time};
-use crate::types::control::Freeze;
-use crate::types::job_record::{Correction, JobSummary};
+use crate::convert::keys::{freeze, lock_info, refusal};
+use crate::convert::{UNKNOWN_CAPACITY, duration, jobs, lost, mode, outcome, time};
 use crate::types::watch_events::{
-    EventDetails, EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, Revocation, WatchChange, WatchEvent,
+    EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, Revocation, WatchChange, WatchEvent,
 };
 
-pub(crate) fn watch_event(wire: v1::WatchLocksResponse) -> Option<(WatchEvent, EventDetails)> {
+pub(crate) fn watch_event(wire: v1::WatchLocksResponse) -> Option<WatchEvent> {
     use v1::watch_locks_response::Event;
-    let details = match &wire.event {
-        Some(Event::Changed(event)) => event_details(event),
-        _ => EventDetails::default(),
-    };
     let change = match wire.event? {
         Event::Snapshot(info) => WatchChange::Snapshot(lock_info(info)),
         Event::SnapshotEnd(_) => WatchChange::SnapshotEnd,
         Event::Changed(event) => WatchChange::Changed(lock_event(event)),
         Event::Resync(_) => WatchChange::Resync,
     };
-    let event = WatchEvent {
+    Some(WatchEvent {
         shard: wire.shard,
         epoch: wire.epoch,
         revision: wire.revision,
         change,
-    };
-    Some((event, details))
+    })
 }
 
 pub(crate) fn past_event(wire: v1::PastEvent) -> PastEvent {
-    let event = wire.event.unwrap_or_default();
     PastEvent {
         time: time(wire.time),
         lasted: wire.lasted.map(duration).unwrap_or_default(),
-        details: event_details(&event),
-        event: lock_event(event),
+        event: lock_event(wire.event.unwrap_or_default()),
         run: wire.run.map(recorded_run),
-        skipped: wire.skipped.map(JobSummary::new),
-        missed: wire.missed.map(JobSummary::new),
+        skipped: wire.skipped.map(jobs::summary),
+        missed: wire.missed.map(jobs::summary),
     }
 }
 
@@ -48,25 +40,11 @@ fn recorded_run(wire: v1::RecordedRun) -> RecordedRun {
         once: wire.once,
         sequence: wire.sequence,
         members: wire.members,
-        correction: wire.correction.map(Correction::new),
+        correction: wire.correction.map(jobs::correction),
     }
 }
 
-fn event_details(wire: &v1::LockEvent) -> EventDetails {
-    let refused = wire.refused.clone().unwrap_or_default();
-    EventDetails {
-        winner: refused.winner.map(|winner| JobSummary::new(*winner)),
-        freeze: refused.freeze.map(|freeze| Freeze::new(*freeze)),
-        is_paused: refused.paused,
-        is_stopped: wire.stopped,
-        revoked: wire.revoked.clone().map(|operator| Revocation {
-            by: operator.by,
-            message: operator.message,
-        }),
-    }
-}
-
-fn lock_event(wire: v1::LockEvent) -> LockEvent {
+fn lock_event(mut wire: v1::LockEvent) -> LockEvent {
     let kind = match wire.kind() {
         v1::LockEventKind::Unspecified => LockEventKind::Unknown,
         v1::LockEventKind::Queued => LockEventKind::Queued,
@@ -78,6 +56,15 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
         v1::LockEventKind::Left => LockEventKind::Left,
         v1::LockEventKind::Withdrawn => LockEventKind::Withdrawn,
     };
+
+    let (winner, blocking_freeze, is_paused) = match &mut wire.refused {
+        Some(refused) => (refused.winner.take(), refused.freeze.take(), refused.paused),
+        None => (None, None, false),
+    };
+    let revoked = wire.revoked.take().map(|operator| Revocation {
+        by: operator.by,
+        message: operator.message,
+    });
 
     let mode = mode(wire.mode(), wire.permits, UNKNOWN_CAPACITY);
     let end = if let Some(reported) = wire.outcome {
@@ -102,5 +89,10 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
         metadata: wire.metadata.into_iter().collect(),
         address: wire.address,
         end,
+        winner: winner.map(|wire| Box::new(jobs::summary(*wire))),
+        freeze: blocking_freeze.map(|wire| Box::new(freeze(*wire))),
+        is_paused,
+        is_stopped: wire.stopped,
+        revoked: revoked.map(Box::new),
     }
 }

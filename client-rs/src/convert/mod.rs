@@ -1,16 +1,19 @@
 //! Conversion between protocol types and the types of this crate. Functions with the suffix `_to_wire` return protocol
-//! types.
+//! types. This file has the basic values and simple results, and each submodule has one topic.
 
+pub(crate) mod control;
 pub(crate) mod events;
+pub(crate) mod jobs;
+pub(crate) mod keys;
 
 use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
 
-use crate::types::refusal::{DeadlockStep, Obstacle, RefusedReason};
+use crate::error::Error;
 use crate::types::{
-    ForceUnlockResult, Holder, LockInfo, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope,
-    Queued, RenewResult, SameOwner, ServerInfo, TokenCheck, UnlockResult, WaitReason, Waiter,
+    ForceUnlockResult, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope, RenewResult, SameOwner,
+    ServerInfo, ServerWarning, TokenCheck, UnlockResult,
 };
 
 /// The server's size limit for an outcome's note.
@@ -102,24 +105,6 @@ pub(crate) fn outcome(wire: v1::Outcome) -> Outcome {
     }
 }
 
-pub(crate) fn queued(wire: v1::Queued) -> Queued {
-    let reason = match wire.reason() {
-        v1::WaitReason::Held => WaitReason::Held,
-        v1::WaitReason::Queue => WaitReason::Queue,
-        v1::WaitReason::LockDelay => WaitReason::LockDelay,
-        v1::WaitReason::Frozen => WaitReason::Frozen,
-        v1::WaitReason::Paused => WaitReason::Paused,
-        v1::WaitReason::Unspecified => WaitReason::Unknown,
-    };
-    Queued {
-        ticket: wire.ticket,
-        position: wire.position,
-        holders: wire.holders,
-        eta: wire.eta.map(duration),
-        reason,
-    }
-}
-
 pub(crate) fn lost(wire: v1::Lost) -> LostReason {
     match lost_reason(wire.reason()) {
         Some(LostReason::Revoked { .. }) => LostReason::Revoked {
@@ -146,53 +131,7 @@ fn lost_reason(reason: v1::LostReason) -> Option<LostReason> {
     }
 }
 
-pub(crate) fn refused_reason(reason: v1::RefusedReason) -> RefusedReason {
-    match reason {
-        v1::RefusedReason::Unspecified => RefusedReason::Unknown,
-        v1::RefusedReason::WouldWait => RefusedReason::WouldWait,
-        v1::RefusedReason::WaitTimeout => RefusedReason::WaitTimeout,
-        v1::RefusedReason::Cancelled => RefusedReason::Cancelled,
-        v1::RefusedReason::Deadlock => RefusedReason::Deadlock,
-        v1::RefusedReason::Revoked => RefusedReason::Revoked,
-        v1::RefusedReason::NotHeld => RefusedReason::NotHeld,
-        v1::RefusedReason::Disconnected => RefusedReason::Disconnected,
-        v1::RefusedReason::Replaced => RefusedReason::Replaced,
-        v1::RefusedReason::AlreadyDone => RefusedReason::AlreadyDone,
-    }
-}
-
-pub(crate) fn refused(wire: v1::Refused) -> crate::Error {
-    let (reason, obstacle) = refusal(wire);
-    crate::Error::NotAcquired { reason, obstacle }
-}
-
-pub(crate) fn refusal(wire: v1::Refused) -> (RefusedReason, Option<Obstacle>) {
-    let reason = refused_reason(wire.reason());
-    let kind = wire.obstacle.and_then(|obstacle| obstacle.kind);
-    (reason, kind.map(obstacle))
-}
-
-fn obstacle(kind: v1::obstacle::Kind) -> Obstacle {
-    use v1::obstacle::Kind;
-    match kind {
-        Kind::Holder(wire) => Obstacle::Holder(Box::new(holder(wire, UNKNOWN_CAPACITY))),
-        Kind::Waiter(wire) => Obstacle::Waiter(Box::new(waiter(wire, UNKNOWN_CAPACITY))),
-        Kind::LockDelayLeft(left) => Obstacle::LockDelay(duration(left)),
-        Kind::Operator(operator) => Obstacle::Operator {
-            by: operator.by,
-            message: operator.message,
-        },
-        Kind::Deadlock(deadlock) => {
-            let steps = deadlock.steps.into_iter().map(|step| DeadlockStep {
-                owner: step.owner,
-                key: step.key,
-            });
-            Obstacle::Deadlock(steps.collect())
-        }
-    }
-}
-
-pub(crate) fn unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Error> {
+pub(crate) fn unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, Error> {
     match wire.result() {
         v1::UnlockResult::Released => Ok(UnlockResult::Released {
             claims_left: wire.hold_count,
@@ -208,7 +147,7 @@ pub(crate) fn unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Er
 }
 
 /// Like [`unlock`], but for the holder's own unlock. A release by another client is reported as lock loss.
-pub(crate) fn own_unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Error> {
+pub(crate) fn own_unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, Error> {
     if wire.released_by() == v1::ReleasedBy::Other {
         let ended_by = Some(LostReason::Unlocked);
         return Ok(UnlockResult::AlreadyReleased { ended_by });
@@ -226,12 +165,12 @@ pub(crate) fn token_check(wire: v1::CheckTokenResponse) -> TokenCheck {
 }
 
 /// Returns the result of a request that renewed one lock.
-pub(crate) fn only_renewal(wire: v1::RenewResponse) -> Result<v1::RenewResult, crate::Error> {
+pub(crate) fn only_renewal(wire: v1::RenewResponse) -> Result<v1::RenewResult, Error> {
     let first = wire.results.into_iter().next();
     first.ok_or_else(|| unknown_answer("RenewResponse"))
 }
 
-pub(crate) fn renew(wire: &v1::RenewResult) -> Result<RenewResult, crate::Error> {
+pub(crate) fn renew(wire: &v1::RenewResult) -> Result<RenewResult, Error> {
     match wire.status() {
         v1::RenewStatus::Renewed => Ok(RenewResult::Renewed {
             ttl: wire.ttl.map(duration).unwrap_or_default(),
@@ -242,7 +181,7 @@ pub(crate) fn renew(wire: &v1::RenewResult) -> Result<RenewResult, crate::Error>
     }
 }
 
-pub(crate) fn force_unlock(wire: v1::ForceUnlockResponse) -> Result<ForceUnlockResult, crate::Error> {
+pub(crate) fn force_unlock(wire: v1::ForceUnlockResponse) -> Result<ForceUnlockResult, Error> {
     match wire.result() {
         v1::ForceUnlockResult::Revoked => Ok(ForceUnlockResult::Revoked { owner: wire.owner }),
         v1::ForceUnlockResult::Requested => Ok(ForceUnlockResult::Requested { owner: wire.owner }),
@@ -253,76 +192,10 @@ pub(crate) fn force_unlock(wire: v1::ForceUnlockResponse) -> Result<ForceUnlockR
 }
 
 /// The error for a response that this client version does not recognize.
-pub(crate) fn unknown_answer(what: &str) -> crate::Error {
-    crate::Error::from(tonic::Status::unknown(format!(
+pub(crate) fn unknown_answer(what: &str) -> Error {
+    Error::from(tonic::Status::unknown(format!(
         "unrecognized {what} in the server's response; the server may be newer than this client"
     )))
-}
-
-pub(crate) fn holder(wire: v1::Holder, capacity: u32) -> Holder {
-    let mode = mode(wire.mode(), wire.permits, capacity);
-    Holder {
-        owner: wire.owner,
-        ticket: wire.ticket,
-        fencing_token: wire.fencing_token,
-        mode,
-        hold_count: wire.hold_count,
-        held: wire.held.map(duration).unwrap_or_default(),
-        lease_left: wire.lease_left.map(duration).unwrap_or_default(),
-        connected: wire.connected,
-        metadata: wire.metadata.into_iter().collect(),
-        address: wire.address,
-        slot: wire.slot,
-        recovered: wire.recovered,
-    }
-}
-
-impl Holder {
-    /// Returns true if this is an operator's [manual hold](crate::ManualHold), which no client renews.
-    #[must_use]
-    pub fn is_manual(&self) -> bool {
-        // For a manual hold, the server sends this placeholder instead of a network address.
-        // Parsed text: it must match the server's value exactly.
-        self.address == "by hand"
-    }
-}
-
-/// Returns all pool members assigned to a holder. An older server or a truncated response sends only `first`, which is
-/// empty if the key has no pool.
-pub(crate) fn members(first: String, all: Vec<String>) -> Vec<String> {
-    if all.is_empty() && !first.is_empty() {
-        return vec![first];
-    }
-    all
-}
-
-pub(crate) fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
-    let mode = mode(wire.mode(), wire.permits, capacity);
-    Waiter {
-        owner: wire.owner,
-        ticket: wire.ticket,
-        position: wire.position,
-        mode,
-        waited: wire.waited.map(duration).unwrap_or_default(),
-        connected: wire.connected,
-        metadata: wire.metadata.into_iter().collect(),
-        address: wire.address,
-    }
-}
-
-pub(crate) fn lock_info(wire: v1::LockInfo) -> LockInfo {
-    let capacity = wire.capacity;
-    LockInfo {
-        key: wire.key,
-        holders: wire.holders.into_iter().map(|wire| holder(wire, capacity)).collect(),
-        waiters: wire.waiters.into_iter().map(|wire| waiter(wire, capacity)).collect(),
-        holders_total: wire.holders_total,
-        waiters_total: wire.waiters_total,
-        capacity,
-        lock_delay_left: wire.lock_delay_left.map(duration).filter(|left| !left.is_zero()),
-        lock_delay_token: (wire.lock_delay_token != 0).then_some(wire.lock_delay_token),
-        pending_outcome: wire.pending_outcome.map(outcome),
-    }
 }
 
 pub(crate) fn scope(wire: v1::PartitionScope) -> PartitionScope {
@@ -333,14 +206,19 @@ pub(crate) fn scope(wire: v1::PartitionScope) -> PartitionScope {
 }
 
 pub(crate) fn server_info(wire: v1::GetServerInfoResponse) -> ServerInfo {
+    let warning = |v1::ServerWarning { kind, message }| ServerWarning { kind, message };
     ServerInfo {
         version: wire.version,
+        boot_id: wire.boot_id,
         store_id: wire.store_id,
         store: wire.store,
         durability: wire.durability,
         shards: wire.shards,
         uptime: wire.uptime.map(duration).unwrap_or_default(),
         active_for: wire.active_for.map(duration),
+        partition: (!wire.partition.is_empty()).then_some(wire.partition),
+        paused_for: wire.paused_for.map(duration),
+        warnings: wire.warnings.into_iter().map(warning).collect(),
         limits: wire.limits.into_iter().collect(),
     }
 }

@@ -137,7 +137,7 @@ impl Guard {
     /// The names of the resources assigned exclusively to this lock from the key's [pool](crate::Pool), a semaphore
     /// with named permits.
     ///
-    /// There is one name per acquired permit. An older server reports only one name, however many permits you hold.
+    /// There is one name per acquired permit.
     #[must_use]
     pub fn members(&self) -> &[String] {
         &self.grant.members
@@ -145,8 +145,6 @@ impl Guard {
 
     /// Returns true if an operator has defined a [pool](crate::Pool) (a semaphore with named permits) for the key,
     /// whether or not this lock took any of its permits.
-    ///
-    /// Always false if the server is too old to report this.
     #[must_use]
     pub fn has_pool(&self) -> bool {
         self.grant.has_pool
@@ -335,8 +333,8 @@ impl Guard {
     /// Releases the lock and reports that your work ran out of time. Call this if you aborted because the
     /// [`max_hold`](crate::LockBuilder::max_hold) limit was about to expire.
     ///
-    /// The server records [`LostReason::MaxHold`], or a plain failure if it is too old for that. The next holder does
-    /// not have to wait for the [`lock_delay`](crate::LockBuilder::lock_delay).
+    /// The server records [`LostReason::MaxHold`]. The next holder does not have to wait for the
+    /// [`lock_delay`](crate::LockBuilder::lock_delay).
     ///
     /// # Errors
     /// The same errors as [`unlock`](Self::unlock).
@@ -350,8 +348,7 @@ impl Guard {
     ///
     /// The history still shows `outcome` for the [recorded run](crate::LockBuilder::record_run).
     ///
-    /// This acts as a normal [`unlock`](Self::unlock) if the request set `once` or `sequence`, or if the server is too
-    /// old to record stops.
+    /// This acts as a normal [`unlock`](Self::unlock) if the request set `once` or `sequence`.
     ///
     /// # Errors
     /// The same errors as `unlock`.
@@ -360,7 +357,7 @@ impl Guard {
         self.unlock(outcome).await
     }
 
-    /// Controls whether the history shows your job as [cut short by an operator](crate::EventDetails::revoked). It has
+    /// Controls whether the history shows your job as [cut short by an operator](crate::LockEvent::revoked). It has
     /// an effect only if an operator has asked you to release the lock.
     ///
     /// Call this before unlocking. Pass true if you stopped because of that request, or false if the job ended for its

@@ -25,11 +25,11 @@ use crate::lock::guard::Guard;
 use crate::lock::options::LockOptions;
 use crate::lock::wait::{has_lost_place, wait_for_grant, wait_timeout};
 use crate::session::handle::{LockHandle, request_lock};
-use crate::types::control::WaitDetails;
 use crate::types::job_record::JobSummary;
+use crate::types::key_state::Queued;
 #[cfg(doc)]
 use crate::types::refusal::RefusedReason;
-use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
+use crate::types::{Mode, OnDisconnect, SameOwner};
 
 fn new_options(inner: &ClientState, key: String) -> LockOptions {
     LockOptions {
@@ -40,11 +40,6 @@ fn new_options(inner: &ClientState, key: String) -> LockOptions {
 }
 
 fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error> {
-    if options.newest {
-        inner.check_server_knows("newest")?;
-    } else if !options.min_hold.is_zero() {
-        inner.check_server_knows("min_hold")?;
-    }
     if options.depends_on_runs() && options.mode != Mode::Exclusive {
         let problem = "once or sequence: requires an exclusive lock; remove shared or permits";
         return Err(Error::Argument(problem.to_owned()));
@@ -343,20 +338,14 @@ impl LockBuilder {
         self
     }
 
-    /// Calls `callback` with each update of the queue position. The callback must not block.
-    pub fn on_queued(self, callback: impl Fn(Queued) + Send + Sync + 'static) -> Self {
-        self.on_queued_with_details(move |queued, _| callback(queued))
-    }
-
-    /// Calls `callback` with each queue position update, plus whether an operator has blocked new grants or moved a
-    /// request to the front of the queue. Replaces the [`on_queued`](Self::on_queued) callback, and likewise must not
-    /// block.
-    pub fn on_queued_with_details(mut self, callback: impl Fn(Queued, WaitDetails) + Send + Sync + 'static) -> Self {
+    /// Calls `callback` with each update of the queue position, and when an operator freezes the key or promotes a
+    /// request. The callback must not block.
+    pub fn on_queued(mut self, callback: impl Fn(Queued) + Send + Sync + 'static) -> Self {
         let runtime = Handle::try_current().ok();
-        self.options().on_queued = Some(Arc::new(move |queued, details| {
+        self.options().on_queued = Some(Arc::new(move |queued| {
             // Enter the application's runtime, so that tasks spawned by the callback stay off the lease renewal thread.
             let _entered = runtime.as_ref().map(Handle::enter);
-            callback(queued, details);
+            callback(queued);
         }));
         self
     }
@@ -378,8 +367,7 @@ impl LockBuilder {
     /// Tells you which other job made this one unnecessary, by calling `callback` if the server skips this request as a
     /// duplicate or as outdated. The callback must not block.
     ///
-    /// It runs before the request fails with [`RefusedReason::AlreadyDone`] or [`RefusedReason::Replaced`]. It is not
-    /// called if the server is too old to report the other job.
+    /// It runs before the request fails with [`RefusedReason::AlreadyDone`] or [`RefusedReason::Replaced`].
     pub fn on_skipped(mut self, callback: impl Fn(JobSummary) + Send + Sync + 'static) -> Self {
         self.options().on_skipped = Some(Arc::new(callback));
         self

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
-use crate::types::control::WaitDetails;
 use crate::types::job_record::JobSummary;
-use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
+use crate::types::key_state::Queued;
+use crate::types::{Mode, OnDisconnect, SameOwner};
 
 /// Bound: the combined size of a request's key, owner, metadata and job ID, so that the request always fits in a
 /// message. The server accepts up to 1,920 bytes.
@@ -18,7 +18,7 @@ pub(crate) const ENCLOSING_KEYS_MAX: usize = 100;
 const ENCLOSING_BYTES_MAX: usize = 6 * 1024;
 
 /// Called with each update of the queue position.
-pub(crate) type OnQueued = Arc<dyn Fn(Queued, WaitDetails) + Send + Sync>;
+pub(crate) type OnQueued = Arc<dyn Fn(Queued) + Send + Sync>;
 
 /// Called when the connection to the server is lost during the wait.
 pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;

@@ -47,7 +47,7 @@ impl Grant {
             previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
             slot: wire.slot,
             has_pool: wire.has_pool,
-            members: convert::members(wire.member, wire.members),
+            members: wire.members,
         }
     }
 }

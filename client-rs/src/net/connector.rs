@@ -39,7 +39,8 @@ impl TransportOptions {
         let default = || -> Dial { Arc::new(|host, port| Box::pin(connect_tcp(host, port))) };
         let host = uri.host().unwrap_or_default();
         let port = uri.port_u16().unwrap_or_default();
-        let proxy_route = ProxyRoute::new(host, port, self);
+        let route_through = |proxy| ProxyRoute::new(proxy, host, port, self.resolver, &self.user_agent);
+        let proxy_route = self.proxy.as_ref().and_then(route_through);
         Connector {
             dial: dial.cloned().unwrap_or_else(default),
             uses_proxy: proxy_route.is_some(),

@@ -21,3 +21,4 @@ mod stream_limit;
 pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod token_function;
+mod version;

@@ -7,7 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Status};
 
 use crate::error::Error;
 use crate::net::channel::Channel;
@@ -17,6 +17,7 @@ use crate::net::options::TransportOptions;
 use crate::net::proxy::ProxyRoute;
 use crate::net::token::ReplacedToken;
 use crate::net::token_function::TokenFunctionError;
+use crate::net::version;
 
 /// How long to wait for an endpoint or address before probing the next one in parallel.
 pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
@@ -209,7 +210,8 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
     let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
     let channel = Channel::new(channel, transport);
 
-    match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
+    let mut service = LockServiceClient::new(channel.clone());
+    match service.get_server_info(v1::GetServerInfoRequest {}).await {
         Ok(info) => Ok(Answer {
             server,
             channel,
@@ -225,10 +227,17 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     let source = std::error::Error::source(&status);
     let has_responded = source.is_none();
     let lacks_token = source.is_some_and(|source| source.is::<TokenFunctionError>() || source.is::<ReplacedToken>());
+    let is_unknown_call = status.code() == Code::Unimplemented;
     let error = Error::from(status);
 
     let message = if lacks_token || !error.reason().is_empty() {
         error.to_string()
+    } else if is_unknown_call {
+        format!(
+            "either this endpoint is not a Ticketlock server, or a proxy cannot reach the server: {error}. \
+             If it is a Ticketlock server older than {}, upgrade the server",
+            version::OLDEST
+        )
     } else if has_responded {
         format!("either this endpoint is not a Ticketlock server, or a proxy cannot reach the server: {error}")
     } else if !server.url.starts_with(HTTPS) {
@@ -251,23 +260,5 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     Problem {
         message,
         is_retryable: error.is_retryable(),
-    }
-}
-
-/// Calls `GetServerInfo`, falling back to `AdminService`, where version 0.1 has this method.
-pub(crate) async fn server_info(
-    channel: Channel,
-    request: Request<v1::GetServerInfoRequest>,
-) -> Result<Response<v1::GetServerInfoResponse>, Status> {
-    match LockServiceClient::new(channel.clone()).get_server_info(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let request = Request::new(v1::GetServerInfoRequest {});
-            let answer = channel
-                .unary("/ticketlock.v1.AdminService/GetServerInfo", request)
-                .await;
-            // Version 0.1 has no standbys.
-            Ok(answer?.map(|info| v1::GetServerInfoResponse { active: true, ..info }))
-        }
-        answer => answer,
     }
 }

@@ -24,7 +24,7 @@ use crate::types::refusal::RefusedReason;
 
 impl<C: LockObserver> SessionState<C> {
     pub(super) fn can_send_chain(&self) -> bool {
-        self.is_welcomed && self.chains.is_supported && !self.rejects_locks
+        self.is_welcomed && !self.is_plain && !self.rejects_locks
     }
 
     /// Sends as many of `requests` as fit in the next message, as a chain. Returns their IDs.

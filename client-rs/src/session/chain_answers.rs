@@ -13,8 +13,6 @@ const EVENTS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Chains {
-    /// The latest `Welcome` reported that the server supports chained requests (`if_granted`).
-    pub is_supported: bool,
     /// The unsettled chains, keyed by the ID of their first request.
     open: BTreeMap<u64, OpenChain>,
     /// The IDs of the chained requests whose cancellation no server has answered yet.

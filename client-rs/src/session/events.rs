@@ -10,13 +10,11 @@ use ticketlock_proto::v1::session_event::Event;
 
 use super::deadlines::keep_minimum;
 use super::entry::{Answer, Delivery, Intent, LockEntry, LockObserver, Phase};
-use super::state::{PendingCall, SessionState, ids_in_order};
-use super::unlocks::PendingUnlock;
+use super::state::{PendingCall, PendingUnlock, SessionState, ids_in_order};
 use crate::error::Recovery;
 use crate::lock::options::OnQueued;
-use crate::types::control::WaitDetails;
-use crate::types::job_record::JobSummary;
-use crate::types::{LostReason, Outcome, OutcomeStatus, Queued, ReleaseRequest, UnlockResult, Unlocked};
+use crate::types::key_state::Queued;
+use crate::types::{LostReason, Outcome, OutcomeStatus, ReleaseRequest, UnlockResult, Unlocked};
 use crate::{Error, convert};
 
 /// The delay before a retry, unless the server specifies one.
@@ -26,7 +24,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct QueuedCallback {
     pub callback: OnQueued,
     pub position: Queued,
-    pub details: WaitDetails,
 }
 
 impl<C: LockObserver> SessionState<C> {
@@ -97,7 +94,6 @@ impl<C: LockObserver> SessionState<C> {
         let is_new_store = self.replace_store_id(welcome.store_id);
         self.ack_timeout = welcome.ack_timeout.map(convert::duration).unwrap_or_default();
         self.heartbeat_interval = welcome.heartbeat.map_or(Duration::from_secs(10), convert::duration);
-        self.chains.is_supported = welcome.supports_if_granted;
         self.outbox.limit_calls(welcome.calls_max);
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
@@ -188,9 +184,9 @@ impl<C: LockObserver> SessionState<C> {
         if let Some(winner) = wire.winner.take()
             && let Some(entry) = self.locks.get_mut(&id)
         {
-            entry.update_status(|status| status.winner = Some(Arc::new(JobSummary::new(*winner))));
+            entry.update_status(|status| status.winner = Some(Arc::new(convert::jobs::summary(*winner))));
         }
-        self.report_refusal(id, convert::refused(wire));
+        self.report_refusal(id, convert::keys::refused(wire));
     }
 
     /// Handles a queue position. Returns the callback that reports it, if the caller has set one.
@@ -221,12 +217,10 @@ impl<C: LockObserver> SessionState<C> {
             is_on_this_stream: true,
         };
 
-        let details = details.map(|wire| WaitDetails::new(*wire)).unwrap_or_default();
         let callback = entry.options.on_queued.clone()?;
         Some(QueuedCallback {
             callback,
-            position: convert::queued(wire),
-            details,
+            position: convert::keys::queued(wire, details.map(|details| *details).unwrap_or_default()),
         })
     }
 
@@ -280,13 +274,9 @@ impl<C: LockObserver> SessionState<C> {
 
         let answer = answer.and_then(|response| match convert::own_unlock(response)? {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
+            // The server has forgotten the lock. Report the same reason as a failed resume would.
             UnlockResult::AlreadyReleased { ended_by: None } if was_held && !is_repeated => {
-                match response.released_by() {
-                    // An older server does not say who released the lock. Usually, another process did.
-                    v1::ReleasedBy::Unspecified => Ok(LostReason::Unlocked.into()),
-                    // The server has forgotten the lock. Report the same reason as a failed resume would.
-                    _ => Ok(LostReason::Disconnected.into()),
-                }
+                Ok(LostReason::Disconnected.into())
             }
             // An earlier attempt probably released the lock, and its response was lost. However, the server gives the
             // same response if its store was restored from an older backup.

@@ -24,6 +24,7 @@ mod margin;
 mod model;
 mod outbox;
 mod plain_streams;
+mod request_stream;
 mod state;
 mod task;
 #[cfg(test)]

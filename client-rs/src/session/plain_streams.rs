@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
+use super::request_stream::RequestStream;
 use super::state::SessionState;
-use super::task::RequestStream;
 use super::{Session, outbox};
 use crate::client::state::ClientState;
 use crate::net::connections::CountedChannel;

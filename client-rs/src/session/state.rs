@@ -15,7 +15,6 @@ use ticketlock_proto::v1;
 use super::chain_answers::Chains;
 use super::entry::{Delivery, Hold, LockEntry, LockObserver};
 use super::outbox::Outbox;
-use super::unlocks::PendingUnlock;
 use crate::Error;
 use crate::lock::options::{LockOptions, OnSuspended};
 use crate::platform::{Random, random_fraction};
@@ -105,6 +104,17 @@ pub(super) enum PendingCall<C: LockObserver> {
     Unlock(PendingUnlock<C>),
     /// A renewal of the lock with this ID, which also acknowledges its grant.
     Renew(u64),
+}
+
+pub(super) struct PendingUnlock<C: LockObserver> {
+    pub lock_id: u64,
+    pub outcome: Outcome,
+    /// Keeps `Client::flush` waiting until it is dropped. `None` if no caller waits for this unlock.
+    pub unfinished: Option<C::Unlock>,
+    /// The time of the first attempt, on the client's clock.
+    pub started: Duration,
+    /// The unlock has timed out: the caller has received an error, and the unlock continues in the background.
+    pub is_overdue: bool,
 }
 
 impl<C: LockObserver> SessionState<C> {
@@ -435,11 +445,6 @@ impl<C: LockObserver> SessionState<C> {
     /// Reports to the caller that a request has failed. Removes the request, unless an unlock is in progress.
     pub(super) fn report_refusal(&mut self, id: u64, error: Error) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        // A server without job support rejects the lock mode that these jobs use (`ExclusiveJob`).
-        let error = match error.reason() {
-            "INVALID_MODE" if entry.options.depends_on_runs() => Error::too_old_for("the once and sequence options"),
-            _ => error,
-        };
         entry.report_error(error);
         if !entry.is_unlocking() {
             self.locks.remove(&id);

@@ -2,21 +2,17 @@
 //! timers.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
-use ticketlock_proto::fields::Fields;
-use ticketlock_proto::task_group::yield_turn;
 use ticketlock_proto::v1;
 use tokio::time::sleep;
-use tokio_stream::Stream;
 use tonic::Streaming;
 
 use super::Session;
 use super::plain_streams::PlainTransport;
+use super::request_stream::RequestStream;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
 use crate::client::runtime;
@@ -164,6 +160,17 @@ impl SessionTask {
             .write(move || tracing::warn!(endpoint, owner, error, "connection lost"));
     }
 
+    /// Returns true if a stream must not be used, because its `Welcome` lacks a field that every supported server sets.
+    /// That happens if a channel has reached another server without a search. The next stream then starts with one,
+    /// which reports the server's version.
+    fn recheck_old_server(&self, first: &v1::SessionResponse) -> bool {
+        let is_old = first.welcome.as_ref().is_some_and(|welcome| welcome.store.is_empty());
+        if is_old && let Some(inner) = self.inner.upgrade() {
+            inner.connections.require_version_check();
+        }
+        is_old
+    }
+
     /// Records which server responded on a new stream, and logs the end of an outage.
     fn on_first_response(&mut self) {
         if let Some(inner) = self.inner.upgrade() {
@@ -300,6 +307,9 @@ impl SessionTask {
                 message = responses.next() => match message {
                     Ok(Some(message)) => {
                         if !has_received {
+                            if self.recheck_old_server(&message) {
+                                return StreamEnd { has_received, error: None };
+                            }
                             self.on_first_response();
                         }
                         self.session.on_message(message);
@@ -417,55 +427,12 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Sessio
     }
 }
 
-/// The stream of outgoing messages. Each message batches the calls that are ready to be sent.
-pub(super) struct RequestStream {
-    pub session: Arc<Session>,
-    /// The session's stream number when this stream was opened. The stream ends once that number changes.
-    pub stream_number: u64,
-    /// This stream has already yielded to other tasks since it sent its last message.
-    pub has_yielded: bool,
-}
-
-impl Stream for RequestStream {
-    type Item = Fields;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Fields>> {
-        let this = self.get_mut();
-        let mut shared = this.session.shared();
-        if shared.state.stream_number != this.stream_number {
-            return Poll::Ready(None);
-        }
-
-        // One server message often wakes many callers, and the first one to make a call wakes this stream. Yield to the
-        // others, so that their calls are batched into the same message.
-        let expects_others = shared.state.has_to_send() && !shared.state.is_single_caller_running();
-        if expects_others && !this.has_yielded {
-            this.has_yielded = true;
-            yield_turn(context);
-            return Poll::Pending;
-        }
-        this.has_yielded = false;
-
-        // Order: read the clock before sending the message. Leases are measured from this time, so a later reading
-        // would overestimate how long they last.
-        if let Some(message) = shared.state.next_message(this.session.clock.now()) {
-            return Poll::Ready(Some(message));
-        }
-        if shared.state.is_finished() {
-            return Poll::Ready(None);
-        }
-
-        shared.request_waker = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
 impl Session {
     /// Handles a message from the current stream, and then calls the `on_queued` callbacks outside the mutex.
     pub(super) fn on_message(&self, message: v1::SessionResponse) {
         let now = self.clock.now();
         for queued in self.update(|state| state.on_message(message, now)) {
-            (queued.callback)(queued.position, queued.details);
+            (queued.callback)(queued.position);
         }
     }
 

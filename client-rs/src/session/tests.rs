@@ -308,7 +308,6 @@ fn a_forgotten_lock_is_not_blamed_on_another_program() {
     for (released_by, expected) in [
         (v1::ReleasedBy::Unknown, LostReason::Disconnected),
         (v1::ReleasedBy::Other, LostReason::Unlocked),
-        (v1::ReleasedBy::Unspecified, LostReason::Unlocked),
     ] {
         let client = TestSession::new();
         client.connect(0);

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use ticketlock_proto::v1;
-
 use super::entry::{Intent, LockEntry, LockObserver};
 use super::outbox::UnlockCall;
-use super::state::{PendingCall, SessionState, ids_in_order};
+use super::state::{PendingCall, PendingUnlock, SessionState, ids_in_order};
 use crate::error::NO_RESPONSE;
 use crate::types::Outcome;
 use crate::{Error, convert};
@@ -15,17 +13,6 @@ use crate::{Error, convert};
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bound: how long an unlock is retried with plain streams, where the lock's session keeps the client alive.
 const PLAIN_UNLOCK_MAX: Duration = Duration::from_secs(3_600);
-
-pub(super) struct PendingUnlock<C: LockObserver> {
-    pub lock_id: u64,
-    pub outcome: Outcome,
-    /// Keeps `Client::flush` waiting until it is dropped. `None` if no caller waits for this unlock.
-    pub unfinished: Option<C::Unlock>,
-    /// The time of the first attempt, on the client's clock.
-    pub started: Duration,
-    /// The unlock has timed out: the caller has received an error, and the unlock continues in the background.
-    pub is_overdue: bool,
-}
 
 impl<C: LockObserver> SessionState<C> {
     /// Sends an unlock and tracks it until the response arrives. Returns its call ID.
@@ -140,14 +127,7 @@ impl<C: LockObserver> SessionState<C> {
 /// Returns the unlock fields that tell the server which hold is ending, and how.
 pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockCall {
     let fencing_token = entry.hold().map_or(0, |hold| hold.token);
-    let outcome = if entry.end_causes.has_expired && !entry.options.lock_delay.is_zero() {
-        // Servers up to version 0.2 ignore `abandoned` and would skip the lock delay. They reject the `Lost` outcome,
-        // which prevents that.
-        Some(v1::Outcome {
-            status: v1::OutcomeStatus::Lost.into(),
-            note: String::new(),
-        })
-    } else if *outcome == Outcome::default() {
+    let outcome = if *outcome == Outcome::default() {
         None
     } else {
         Some(convert::outcome_to_wire(outcome.clone()))

@@ -1,10 +1,6 @@
 //! The public types that explain why requests for a key are blocked.
 
-use ticketlock_proto::v1;
-
-use crate::convert;
-use crate::types::LockInfo;
-use crate::types::control::LockDetails;
+use crate::types::key_state::LockInfo;
 
 /// Explains why requests for a key are blocked: who holds the key, which other keys those holders are waiting for, and
 /// so on.
@@ -23,27 +19,6 @@ pub struct Explanation {
     pub is_cycle_guessed: bool,
 }
 
-impl Explanation {
-    pub(crate) fn new(wire: v1::ExplainWaitResponse) -> Self {
-        // Older servers report no ticket numbers. They guess every wait from owner names, but do not set `is_guessed`.
-        let lacks_ticket = |step: &v1::WaitStep| step.depth > 0 && step.ticket == 0;
-        let is_cycle_guessed = wire.is_cycle_guessed || (!wire.cycle.is_empty() && wire.steps.iter().any(lacks_ticket));
-        let steps = wire.steps.into_iter().map(|step| WaitStep {
-            is_guessed: step.is_guessed || lacks_ticket(&step),
-            ticket: (step.ticket != 0).then_some(step.ticket),
-            details: step.lock.as_ref().map(LockDetails::new).unwrap_or_default(),
-            lock: convert::lock_info(step.lock.unwrap_or_default()),
-            owner: (!step.owner.is_empty()).then_some(step.owner),
-            depth: step.depth as usize,
-        });
-        Self {
-            steps: steps.collect(),
-            cycle: wire.cycle,
-            is_cycle_guessed,
-        }
-    }
-}
-
 /// One key in the wait-for graph of an [`Explanation`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -56,9 +31,7 @@ pub struct WaitStep {
     /// How many waits separate this key from the one that you asked about: 0 for that key, 1 for a key that its holder
     /// is waiting for, and so on.
     pub depth: usize,
-    /// Additional state of the key, such as whether an operator has blocked new grants or reordered its queue.
-    pub details: LockDetails,
-    /// The ticket number of `owner`'s queued request. `None` for the queried key, and on older servers.
+    /// The ticket number of `owner`'s queued request. `None` for the queried key.
     pub ticket: Option<u64>,
     /// True if the server only guessed that a holder of an earlier step's key is waiting for this key. The holder and
     /// the waiter have the same owner name, but may be independent tasks.

@@ -2,10 +2,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use ticketlock_proto::v1;
-
-use crate::convert;
-
 /// The job results recorded for a key. A job is a lock request with `once`, `sequence` or `record_run`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -22,22 +18,9 @@ pub struct JobRecord {
     pub latest_skip: Option<JobSummary>,
     /// The number of jobs in the history that were skipped as duplicate or superseded, at most 10.
     pub skips_total: u32,
-    /// Whether the job is overdue for a successful run. Set in [`LockDetails`](crate::LockDetails) if the server's
+    /// Whether the job is overdue for a successful run. Set in [`LockInfo`](crate::LockInfo) if the server's
     /// `monitored-jobs` setting lists the key.
     pub monitoring: Option<MonitoredJob>,
-}
-
-impl JobRecord {
-    pub(crate) fn new(wire: v1::JobRecord) -> Self {
-        Self {
-            latest_success: wire.latest_success.map(JobSummary::new),
-            highest: wire.highest.map(JobSummary::new),
-            ids_total: wire.ids_total,
-            latest_skip: wire.latest_skip.map(JobSummary::new),
-            skips_total: wire.skips_total,
-            monitoring: wire.monitoring.as_ref().map(MonitoredJob::new),
-        }
-    }
 }
 
 /// The status of a job that the server expects to succeed regularly. Timestamps use the server's clock.
@@ -53,17 +36,6 @@ pub struct MonitoredJob {
     pub due: SystemTime,
     /// True if `due` has passed.
     pub is_overdue: bool,
-}
-
-impl MonitoredJob {
-    fn new(wire: &v1::MonitoredJob) -> Self {
-        Self {
-            success_within: wire.success_within.map(convert::duration).unwrap_or_default(),
-            last_success: wire.last_success.map(|time| convert::time(Some(time))),
-            due: convert::time(wire.due),
-            is_overdue: wire.is_overdue,
-        }
-    }
 }
 
 /// A summary of one job request, whether queued, running or finished.
@@ -83,27 +55,6 @@ pub struct JobSummary {
     pub time: Option<SystemTime>,
     /// Set if an operator overrode this run's success with [`Client::forget`](crate::Client::forget).
     pub correction: Option<Correction>,
-}
-
-impl JobSummary {
-    pub(crate) fn new(wire: v1::JobSummary) -> Self {
-        let state = match wire.state() {
-            v1::JobState::Unspecified => JobState::Unknown,
-            v1::JobState::Waiting => JobState::Waiting,
-            v1::JobState::Running => JobState::Running,
-            v1::JobState::Succeeded => JobState::Succeeded,
-            v1::JobState::Skipped => JobState::Skipped,
-            v1::JobState::Missed => JobState::Missed,
-        };
-        Self {
-            state,
-            owner: wire.owner,
-            once: wire.once,
-            sequence: wire.sequence,
-            time: wire.time.map(|time| convert::time(Some(time))),
-            correction: wire.correction.map(Correction::new),
-        }
-    }
 }
 
 /// The state of a job request.
@@ -157,19 +108,6 @@ pub struct Correction {
     pub lowered_from: Option<u64>,
     /// The run's new sequence number, if it was lowered.
     pub lowered_to: Option<u64>,
-}
-
-impl Correction {
-    pub(crate) fn new(wire: v1::Correction) -> Self {
-        Self {
-            by: wire.by,
-            reason: wire.reason,
-            time: convert::time(wire.time),
-            forgotten_once: wire.forgotten_once,
-            lowered_from: wire.lowered_from,
-            lowered_to: wire.lowered_to,
-        }
-    }
 }
 
 /// Selects the recorded successes that [`Client::forget`](crate::Client::forget) overrides.

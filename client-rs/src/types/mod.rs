@@ -1,9 +1,11 @@
-//! The data types of the public API. This file has the modes, policies, outcomes and key state, none of which depend on
-//! the wire protocol or a runtime. Each submodule has the types for one topic.
+//! The data types of the public API, none of which depend on the wire protocol or a runtime. This file has the modes,
+//! policies, outcomes and simple results. Each submodule has the types for one topic.
 
 pub(crate) mod control;
 pub(crate) mod explanation;
+pub(crate) mod freeze;
 pub(crate) mod job_record;
+pub(crate) mod key_state;
 pub(crate) mod refusal;
 pub(crate) mod watch_events;
 
@@ -221,39 +223,6 @@ pub enum LockState {
     Closed,
 }
 
-/// The queue position of a waiting lock request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Queued {
-    /// The ticket number that the server assigned to the request.
-    pub ticket: u64,
-    /// The number of requests ahead of this one. 0 means next in line.
-    pub position: u64,
-    /// The current number of holders.
-    pub holders: u64,
-    /// The estimated time until the grant, if the server has an estimate.
-    pub eta: Option<Duration>,
-    /// Why the request is waiting.
-    pub reason: WaitReason,
-}
-
-/// Why a lock request is waiting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum WaitReason {
-    /// Another client holds the key.
-    Held,
-    /// Other requests are ahead in the queue.
-    Queue,
-    /// The key is still blocked by an earlier lock's [`lock_delay`](crate::LockBuilder::lock_delay) or `min_hold`.
-    LockDelay,
-    /// The server did not report a reason.
-    Unknown,
-    /// An operator has temporarily blocked new grants for the key.
-    Frozen,
-    /// The server has paused grants for [`Queued::eta`] because it may have lost locks in a crash.
-    Paused,
-}
-
 /// The result of [`Guard::unlock`](crate::Guard::unlock).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Unlocked {
@@ -301,8 +270,7 @@ pub enum RenewResult {
         /// The remaining lease, measured from when the call was sent.
         ttl: Duration,
     },
-    /// The lease was not renewed, because no current holder has this fencing token. A version 0.1 server also returns
-    /// this if the lock's owner name differs from this client's.
+    /// The lease was not renewed, because no current holder has this fencing token.
     NotHeld,
     /// The requested lease duration is out of range.
     InvalidTtl,
@@ -342,81 +310,6 @@ pub enum ForceUnlockResult {
     NotFound,
 }
 
-/// A client that holds a key.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Holder {
-    /// The owner name of the client.
-    pub owner: String,
-    /// The ticket number that the server assigned to the request.
-    pub ticket: u64,
-    /// The holder's fencing token.
-    pub fencing_token: u64,
-    /// The lock mode.
-    pub mode: Mode,
-    /// The reentrant hold count, which is 1 unless the owner has reentered the lock.
-    pub hold_count: u32,
-    /// The time since the grant.
-    pub held: Duration,
-    /// The remaining time of the lease.
-    pub lease_left: Duration,
-    /// True if the client is connected.
-    pub connected: bool,
-    /// The metadata that the client attached to its request.
-    pub metadata: BTreeMap<String, String>,
-    /// The source address of the client's connection. To advertise a service address, a leader should use `metadata`.
-    pub address: String,
-    /// The holder's semaphore slot: a number below the capacity that is unique among the current holders.
-    pub slot: Option<u32>,
-    /// True if the server has restarted since the grant and this holder has not contacted it yet.
-    pub recovered: bool,
-}
-
-/// A client that waits for a key.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Waiter {
-    /// The owner name of the client.
-    pub owner: String,
-    /// The ticket number that the server assigned to the request.
-    pub ticket: u64,
-    /// The number of requests ahead of this one in the queue.
-    pub position: u64,
-    /// The mode of the request.
-    pub mode: Mode,
-    /// The time that the client has waited so far.
-    pub waited: Duration,
-    /// True if the client is connected.
-    pub connected: bool,
-    /// The metadata that the client attached to its request.
-    pub metadata: BTreeMap<String, String>,
-    /// The address of the client, as seen by the server.
-    pub address: String,
-}
-
-/// The state of one key.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct LockInfo {
-    /// The name of the key.
-    pub key: String,
-    /// The holders, ordered by fencing token. The server may truncate the list.
-    pub holders: Vec<Holder>,
-    /// The total number of holders.
-    pub holders_total: u64,
-    /// The waiters, in queue order. The server may truncate the list.
-    pub waiters: Vec<Waiter>,
-    /// The total number of waiters.
-    pub waiters_total: u64,
-    /// The semaphore's current capacity, or 0 if the key is not used as a semaphore.
-    pub capacity: u32,
-    /// How much longer an earlier lock's `lock_delay` or `min_hold` blocks the key.
-    pub lock_delay_left: Option<Duration>,
-    /// Set if the key is still blocked by the `lock_delay` or `min_hold` of a lock that has ended. This is that lock's
-    /// fencing token: pass it to [`force_unlock`](crate::Client::force_unlock) to unblock the key early.
-    pub lock_delay_token: Option<u64>,
-    /// The last holder's outcome, such as success or failure, which the next waiter will receive with its grant. `None`
-    /// once it has been delivered.
-    pub pending_outcome: Option<Outcome>,
-}
-
 /// The result of shutting a server down with [`Client::drain`](crate::Client::drain).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drained {
@@ -431,11 +324,14 @@ pub struct Drained {
     pub pid_space: String,
 }
 
-/// Information about a server, including its limits.
+/// A server's identity, state and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ServerInfo {
     /// The version of the server.
     pub version: String,
+    /// A random ID of the server process, which changes on every restart.
+    pub boot_id: Vec<u8>,
     /// The unique ID of the server's store.
     pub store_id: Vec<u8>,
     /// The store type, such as `file`.
@@ -448,6 +344,13 @@ pub struct ServerInfo {
     pub uptime: Duration,
     /// The time since the server became the active one. `None` for a standby server.
     pub active_for: Option<Duration>,
+    /// The name of the partition (the part of the keyspace) that this server is responsible for. `None` if the
+    /// keyspace is not partitioned.
+    pub partition: Option<String>,
+    /// How much longer grants are paused. The server pauses grants when it may have lost locks in a crash.
+    pub paused_for: Option<Duration>,
+    /// The server's active warnings, such as slow commits.
+    pub warnings: Vec<ServerWarning>,
     /// The limits by name. Durations are in milliseconds, sizes in bytes.
     pub limits: BTreeMap<String, u64>,
 }

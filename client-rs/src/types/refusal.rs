@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::types::{Holder, Waiter};
+use crate::types::key_state::{Holder, Waiter};
 
 /// Why a lock request was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -128,8 +128,6 @@ impl fmt::Display for Obstacle {
                     "blocked for another {left:.1?} by the previous holder's lock delay or minimum hold time"
                 )
             }
-            // Parsed text: released pipeline integrations search the message of a superseded request for `by`, which
-            // holds the owner of the request that replaced it.
             Self::Operator { by, message } if message.is_empty() => f.write_str(by),
             Self::Operator { by, message } if by.is_empty() => f.write_str(message),
             Self::Operator { by, message } => write!(f, "{by}: {message}"),

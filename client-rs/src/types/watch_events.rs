@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use crate::types::control::Freeze;
+use crate::types::freeze::Freeze;
 use crate::types::job_record::{Correction, JobSummary};
+use crate::types::key_state::{LockInfo, MANUAL_ADDRESS};
 use crate::types::refusal::{Obstacle, RefusedReason};
-use crate::types::{LockInfo, LostReason, Mode, Outcome};
+use crate::types::{LostReason, Mode, Outcome};
 
 /// An event from a [`Watch`](crate::Watch).
 #[derive(Clone, Debug, PartialEq)]
@@ -41,6 +42,7 @@ pub enum WatchChange {
 
 /// A change to a key's holders or queue.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct LockEvent {
     /// The kind of change.
     pub kind: LockEventKind,
@@ -62,23 +64,24 @@ pub struct LockEvent {
     pub address: String,
     /// How the lock or queued request ended, if it did.
     pub end: Option<EventEnd>,
-}
-
-/// Additional details on why a lock or queued request ended, beyond those in [`LockEvent`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EventDetails {
     /// If this job was skipped, the other job that had already succeeded or that superseded it.
-    pub winner: Option<JobSummary>,
+    pub winner: Option<Box<JobSummary>>,
     /// Set if an operator had blocked new grants for the key when the wait timed out.
-    pub freeze: Option<Freeze>,
-    /// True if the request timed out while grants were paused after possible data loss. Servers up to version 0.5.0 do
-    /// not report this.
+    pub freeze: Option<Box<Freeze>>,
+    /// True if the request timed out while grants were paused after possible data loss.
     pub is_paused: bool,
     /// True if the holder was [stopped deliberately](crate::Guard::unlock_stopped), for example by SIGTERM.
     pub is_stopped: bool,
     /// Set if the job stopped and unlocked because an operator requested the lock's release.
-    pub revoked: Option<Revocation>,
+    pub revoked: Option<Box<Revocation>>,
+}
+
+impl LockEvent {
+    /// Returns true if the affected request is an operator's [manual hold](crate::ManualHold).
+    #[must_use]
+    pub fn is_manual(&self) -> bool {
+        self.address == MANUAL_ADDRESS
+    }
 }
 
 /// An operator's release request that caused a job to stop.
@@ -109,8 +112,6 @@ pub struct PastEvent {
     /// Set if this job should have run but never got its lock, for example because it timed out in the queue. Duplicate
     /// and superseded jobs set `skipped` instead.
     pub missed: Option<JobSummary>,
-    /// Additional details on why the lock or request ended.
-    pub details: EventDetails,
 }
 
 /// The details of a job run in the history.

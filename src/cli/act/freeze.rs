@@ -17,7 +17,7 @@ use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::local_time::{local_text, now, parse_time};
 use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
-use crate::cli::output::json::freeze_json;
+use crate::cli::output::json::{detailed_info_json, freeze_json};
 use crate::cli::output::{
     Format, commands, counted, describe_freeze, header, print_json, print_message, print_scope, printable, scope_text,
     shown_key, table, time_text, with_field,
@@ -170,19 +170,18 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
 
     let frozen = as_operator(&args.connection, async |client| {
         let duration = args.end.time_left();
+        let (reason, by) = (&args.reason, client.owner());
         if args.at_least {
-            return client
-                .freeze_at_least(&scope, duration, &args.reason, client.owner())
-                .await;
+            client.freeze_at_least(&scope, duration, reason, by).await
+        } else if args.shorten {
+            client
+                .shorten_freeze(&scope, duration, args.no_replace, reason, by)
+                .await
+        } else if args.no_replace {
+            client.freeze_no_replace(&scope, duration, reason, by).await
+        } else {
+            client.freeze(&scope, duration, reason, by).await
         }
-        if args.shorten {
-            return client
-                .shorten_freeze(&scope, duration, args.no_replace, &args.reason, client.owner())
-                .await;
-        }
-        client
-            .freeze_and_report(&scope, duration, args.no_replace, &args.reason, client.owner())
-            .await
     })
     .await?;
 
@@ -225,7 +224,7 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         "other_partitions": others,
         "waiters_total": thawed.waiters_total,
         "keys_total": thawed.keys_total,
-        "queues": Vec::from_iter(thawed.queues.iter().map(followers::json)),
+        "queues": Vec::from_iter(thawed.queues.iter().map(detailed_info_json)),
     });
     let (message, code) = match thawed.was_frozen {
         true => (describe_thaw(&thawed), 0),
@@ -268,12 +267,12 @@ fn report_queues(thawed: &Thawed) {
     for queue in &thawed.queues {
         let when = if thawed.waiters_total == 0 {
             "once no freeze blocks them"
-        } else if queue.info.holders_total > 0 {
+        } else if queue.holders_total > 0 {
             "once no holder blocks them"
         } else {
             "now"
         };
-        let key = shown_key(&queue.info.key);
+        let key = shown_key(&queue.key);
         print_message(&format!(
             "{key}: these requests will proceed {when}:{}",
             followers::lines(queue, None)

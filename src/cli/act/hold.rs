@@ -191,7 +191,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     } = &target.manual;
     let (before, extended) = as_operator(connection, async |client| {
         let before = client.get(key).await.ok();
-        let extended = client.extend_hold_and_report(key, target.ticket, duration, reason, client.owner());
+        let extended = client.extend_hold(key, target.ticket, duration, reason, client.owner());
         Ok((before, extended.await?))
     })
     .await?;
@@ -233,7 +233,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
     } = &manual;
     let (before, released) = as_operator(connection, async |client| {
         let before = client.get(key).await.ok();
-        let released = client.release_hold_and_report(key, ticket, reason, client.owner());
+        let released = client.release_hold(key, ticket, reason, client.owner());
         Ok((before, released.await?))
     })
     .await?;
@@ -356,7 +356,7 @@ fn manual_holds(info: &LockInfo) -> Option<Vec<String>> {
     for holder in info.holders.iter().filter(|holder| holder.is_manual()) {
         holds.push(format!("--ticket {} for {}", holder.ticket, holder.owner));
     }
-    for waiter in info.waiters.iter().filter(|waiter| waiter.address == "by hand") {
+    for waiter in info.waiters.iter().filter(|waiter| waiter.is_manual()) {
         holds.push(format!("--ticket {} for {} (queued)", waiter.ticket, waiter.owner));
     }
     Some(holds)

@@ -259,7 +259,7 @@ async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyh
         rows.push(vec![
             shown_key(&pool.key),
             pool.capacity.to_string(),
-            available_total(pool).to_string(),
+            pool.available_total.to_string(),
             pool.out_total.to_string(),
             pool.holders_total.to_string(),
             pool.waiters_total.to_string(),
@@ -289,7 +289,7 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
             None => ("-".to_owned(), "-".to_owned()),
         };
         let state = match state_of(member) {
-            "free" if available_total(&pool) == 0 => "unused",
+            "free" if pool.available_total == 0 => "unused",
             state => state,
         };
         rows.push(vec![
@@ -315,7 +315,7 @@ pub fn summary(pool: &Pool) -> String {
     let mut text = format!(
         "{}, {} free, {} out, {} in use, {} waiting",
         counted(pool.capacity.into(), "member"),
-        available_total(pool),
+        pool.available_total,
         pool.out_total,
         used_total(pool),
         pool.waiters_total
@@ -324,15 +324,6 @@ pub fn summary(pool: &Pool) -> String {
         text += &format!("; {obstacle}");
     }
     text
-}
-
-/// Returns the number of members that could be granted now. An older server does not report that, so fall back to the
-/// members that are neither in use nor out of service.
-fn available_total(pool: &Pool) -> u32 {
-    match pool.availability {
-        Availability::Unknown if pool.freeze.is_none() => pool.free_total,
-        _ => pool.available_total,
-    }
 }
 
 /// Returns the number of members that have a holder. If not all members are listed, each holder counts as one.
@@ -402,7 +393,7 @@ fn pool_json(pool: &Pool) -> Value {
         "key": pool.key,
         "capacity": pool.capacity,
         "free_total": pool.free_total,
-        "available_total": available_total(pool),
+        "available_total": pool.available_total,
         "availability": pool.availability.as_str(),
         "out_total": pool.out_total,
         "holders_total": pool.holders_total,

@@ -15,7 +15,7 @@ use crate::cli::args::key_completion::complete_keys;
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::jobs::StalledJob;
-use crate::cli::output::json::{freeze_json, waiter_json};
+use crate::cli::output::json::{detailed_info_json, freeze_json, waiter_json};
 use crate::cli::output::{
     Format, commands, counted, describe_freeze, names_and_more, or_another_client, print_message, printable,
 };
@@ -170,9 +170,13 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
         Selection::Missing(message) => return report_failure(None, &message),
     };
     let promoted = as_operator(&args.connection, async |client| {
-        client
-            .promote_and_report(key, ticket, args.skip_overtaken, &args.reason, client.owner())
-            .await
+        if args.skip_overtaken {
+            client
+                .promote_skip_overtaken(key, ticket, &args.reason, client.owner())
+                .await
+        } else {
+            client.promote(key, ticket, &args.reason, client.owner()).await
+        }
     })
     .await?;
     let Some(promoted) = promoted else {
@@ -195,7 +199,7 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
         "overtaken": Vec::from_iter(promoted.overtaken.iter().map(waiter_json)),
         "overtaken_total": promoted.overtaken_total,
         "skipped_total": promoted.skipped_total,
-        "queue": promoted.queue.as_ref().map(followers::json),
+        "queue": promoted.queue.as_ref().map(detailed_info_json),
         "key_freeze": promoted.key_freeze.as_ref().map(freeze_json),
     });
     let code = print_result(args.output, key, &message, &object, 0)?;
@@ -220,7 +224,7 @@ fn report_other_requests(promoted: &Promoted) {
 
     let following = match &promoted.queue {
         Some(queue) => followers::lines(queue, Some(promoted.promotion.ticket)),
-        // The server is older, or hides the queue from this user.
+        // The server hides the queue from this user.
         None if promoted.overtaken_total > promoted.skipped_total => {
             let remaining = promoted.overtaken.iter().skip(promoted.skipped_total as usize);
             let names = name_waiters(remaining, promoted.overtaken_total - promoted.skipped_total);
@@ -237,7 +241,7 @@ fn report_other_requests(promoted: &Promoted) {
 
 /// Prints the freeze that keeps later deployments from overwriting a promoted hotfix, or suggests one if there is none.
 fn report_protection(key: &str, promoted: &Promoted) {
-    let has_pool = promoted.queue.as_ref().is_some_and(|queue| queue.details.has_pool);
+    let has_pool = promoted.queue.as_ref().is_some_and(|queue| queue.has_pool);
     match &promoted.key_freeze {
         _ if has_pool => {}
         Some(freeze) => print_message(&format!(

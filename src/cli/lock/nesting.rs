@@ -10,7 +10,7 @@ const KEY_BYTES_MAX: usize = 512;
 
 /// Returns the keys of all enclosing `ticketlock lock` processes, outermost first.
 pub fn outer_keys() -> Vec<String> {
-    let keys = std::env::var("TICKETLOCK_KEYS").or_else(|_| std::env::var("TICKETLOCK_KEY"));
+    let keys = std::env::var("TICKETLOCK_KEYS");
     keys.unwrap_or_default()
         .split_terminator('\t')
         .map(str::to_owned)

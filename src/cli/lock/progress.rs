@@ -5,9 +5,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{
-    Availability, Client, Freeze, Guard, Holder, LockBuilder, LockDetails, Queued, WaitDetails, WaitReason,
-};
+use ticketlock_client::{Availability, Client, Freeze, Guard, Holder, LockBuilder, LockInfo, Queued, WaitReason};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -36,7 +34,7 @@ const WAITS_FOR_ITSELF: &str =
 enum Progress {
     /// The request was sent, but not answered yet.
     Requested,
-    Queued(Queued, Box<WaitDetails>),
+    Queued(Queued),
     /// The connection to the server is lost.
     Suspended,
 }
@@ -45,7 +43,7 @@ impl Progress {
     /// Returns true if the change deserves a new line when progress is printed line by line.
     fn differs_notably(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Queued(_, own), Self::Queued(_, other)) => own != other,
+            (Self::Queued(own), Self::Queued(other)) => own.freeze != other.freeze || own.promotion != other.promotion,
             _ => discriminant(self) != discriminant(other),
         }
     }
@@ -77,8 +75,8 @@ impl<'a> WaitReporter<'a> {
         let (sender, progress) = watch::channel(Progress::Requested);
         let queued_sender = sender.clone();
         let lock = lock
-            .on_queued_with_details(move |queued, details| {
-                queued_sender.send_replace(Progress::Queued(queued, Box::new(details)));
+            .on_queued(move |queued| {
+                queued_sender.send_replace(Progress::Queued(queued));
             })
             .on_suspended(move || {
                 sender.send_replace(Progress::Suspended);
@@ -128,8 +126,6 @@ impl<'a> WaitReporter<'a> {
         if is_first && !self.is_wait_usual {
             self.first_shown = Some(BootClock.now());
         }
-        // Parsed text: released GitLab templates filter out lines that start with `ticketlock: waiting for `. Keep all
-        // progress on this one line, because it can name an owner from the same pipeline.
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
         let newly_frozen = self.note_freeze(progress);
         let waits_for_itself = text.contains(WAITS_FOR_ITSELF);
@@ -159,10 +155,10 @@ impl<'a> WaitReporter<'a> {
 
     /// Returns the ticket of the request if it waits for a freeze that has not been reported yet.
     fn note_freeze(&mut self, progress: &Progress) -> Option<u64> {
-        let Progress::Queued(queued, details) = progress else {
+        let Progress::Queued(queued) = progress else {
             return None;
         };
-        let freeze = details.freeze.as_ref()?;
+        let freeze = queued.freeze.as_deref()?;
         // Ignore the freeze's end time, which a server restart can shift.
         let is_same =
             |known: &Freeze| known.scope == freeze.scope && known.by == freeze.by && known.reason == freeze.reason;
@@ -190,17 +186,19 @@ impl<'a> WaitReporter<'a> {
 
     /// Returns what the request waits for, its position in the queue, and the expected time.
     async fn describe(&self, progress: &Progress) -> String {
-        let (queued, details) = match progress {
+        let queued = match progress {
             Progress::Requested => {
                 return "the request has not been accepted yet; the server may be overloaded, or the key is being moved \
                      to another partition".to_owned();
             }
             Progress::Suspended => return "lost the connection to the server; reconnecting".to_owned(),
-            Progress::Queued(queued, details) => (queued, details),
+            Progress::Queued(queued) => queued,
         };
 
-        let (holders, LockDetails { availability, .. }) = current_state(self.client, self.key).await;
-        let mut text = match &details.freeze {
+        let LockInfo {
+            holders, availability, ..
+        } = current_state(self.client, self.key).await;
+        let mut text = match &queued.freeze {
             Some(freeze) => describe_freeze(freeze),
             None if queued.reason == WaitReason::Paused => {
                 describe_obstacle(Availability::Paused).unwrap_or_default().to_owned()
@@ -232,7 +230,7 @@ impl<'a> WaitReporter<'a> {
             text += &format!(", estimated wait {}", short_duration(whole_seconds));
         }
 
-        if let Some(promotion) = &details.promotion {
+        if let Some(promotion) = &queued.promotion {
             let who = if promotion.ticket == queued.ticket {
                 "you"
             } else {
@@ -286,22 +284,22 @@ fn is_caller(holder: &Holder) -> bool {
 /// Asks the server why a key is not free. Returns `None` if it names no obstacle, or does not answer within
 /// [`STATE_TIMEOUT`].
 pub async fn describe_current_obstacle(client: &Client, key: &str) -> Option<String> {
-    let (holders, details) = current_state(client, key).await;
-    if !holders.is_empty() {
-        return Some(describe_holders(&holders));
+    let info = current_state(client, key).await;
+    if !info.holders.is_empty() {
+        return Some(describe_holders(&info.holders));
     }
-    match &details.freeze {
+    match &info.freeze {
         Some(freeze) => Some(describe_freeze(freeze)),
-        None => describe_obstacle(details.availability).map(str::to_owned),
+        None => describe_obstacle(info.availability).map(str::to_owned),
     }
 }
 
-/// Returns the holders and the details of a key. They are empty after an error or a timeout, because they are only
-/// needed for a message.
-async fn current_state(client: &Client, key: &str) -> (Vec<Holder>, LockDetails) {
-    match timeout(STATE_TIMEOUT, client.holders_with_details(key)).await {
-        Ok(Ok(state)) => state,
-        _ => (Vec::new(), LockDetails::default()),
+/// Returns the state of a key without its queue. It is empty after an error or a timeout, because it is only needed for
+/// a message.
+async fn current_state(client: &Client, key: &str) -> LockInfo {
+    match timeout(STATE_TIMEOUT, client.get_with_limit(key, 1)).await {
+        Ok(Ok(info)) => info,
+        _ => LockInfo::default(),
     }
 }
 

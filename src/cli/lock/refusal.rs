@@ -42,8 +42,6 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
             Some(winner) if winner.sequence.is_some() => describe_higher_number(args, winner),
             _ => describe(client, &args.key, *reason, obstacle.as_ref()).await,
         };
-        // Parsed text: for a superseded request, released GitLab templates match `KEY: not acquired:` followed by the
-        // winner's owner. They fail a skipped job if its own owner appears on any line except `waiting for`.
         print_message(&format!("{key}: {text}"));
     }
     if args.depends_on_arrival() && has_lost_its_place(&error) {
@@ -54,13 +52,7 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
     }
 
     if matches!(reason, RefusedReason::AlreadyDone | RefusedReason::Replaced) {
-        let owner = match (&winner, obstacle) {
-            (Some(winner), _) => winner.owner.as_str(),
-            // Servers before 0.4.0 name the newer request here.
-            (None, Some(Obstacle::Operator { by, .. })) => by.as_str(),
-            (None, _) => "",
-        };
-        // Parsed text: released GitLab templates read `REASON OWNER` from this file.
+        let owner = winner.as_ref().map_or("", |winner| &winner.owner);
         write_skip_file(args, &format!("{} {}\n", reason.as_str(), printable(owner)))?;
     }
     Ok(exit_code(args, *reason))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ticketlock_client::{
-    Correction, EventEnd, Explanation, JobRecord, JobSummary, LockDetails, MonitoredJob, OutcomeStatus, PastEvent,
+    Correction, EventEnd, Explanation, JobRecord, JobSummary, MonitoredJob, OutcomeStatus, PastEvent,
 };
 
 use super::{
@@ -32,12 +32,6 @@ pub fn version_pairs(once: Option<&str>, sequence: Option<u64>, metadata: &BTree
     pairs
 }
 
-/// As [`version_pairs`], for a holder or waiter of the key with these `details`.
-pub fn ticket_version_pairs(ticket: u64, metadata: &BTreeMap<String, String>, details: &LockDetails) -> Vec<String> {
-    let once = details.once_ids.get(&ticket).map(String::as_str);
-    version_pairs(once, details.sequences.get(&ticket).copied(), metadata)
-}
-
 /// As [`version_pairs`], for an entry of the history.
 pub fn past_version_pairs(past: &PastEvent) -> Vec<String> {
     let metadata = &past.event.metadata;
@@ -50,7 +44,9 @@ pub fn past_version_pairs(past: &PastEvent) -> Vec<String> {
 
 /// Describes a key's job record, one line per fact. `history` supplies the commit of the latest success, which the
 /// record lacks.
-pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> Vec<String> {
+pub fn describe_record(key: &str, record: Option<&JobRecord>, history: &[PastEvent]) -> Vec<String> {
+    let Some(record) = record else { return Vec::new() };
+
     let mut lines = Vec::new();
     if let Some(job) = &record.monitoring {
         lines.push(describe_monitoring(job));
@@ -137,7 +133,7 @@ fn is_same_deployment(success: &PastEvent, later: &PastEvent) -> bool {
 /// Returns true if a run has failed, was stopped, or has lost its lock.
 fn is_unfinished_run(past: &PastEvent) -> bool {
     match &past.event.end {
-        Some(EventEnd::Released(outcome)) => outcome.status == OutcomeStatus::Failure || past.details.is_stopped,
+        Some(EventEnd::Released(outcome)) => outcome.status == OutcomeStatus::Failure || past.event.is_stopped,
         _ => true,
     }
 }
@@ -154,7 +150,7 @@ pub fn describe_unsuccessful_run(latest: &PastEvent) -> Option<String> {
 fn describe_run(past: &PastEvent) -> String {
     let mut parts = vec![format!(
         "{}, run by {} until {}",
-        words::of_event(&past.event, &past.details),
+        words::of_event(&past.event),
         printable(&past.event.owner),
         time_text(past.time)
     )];
@@ -166,7 +162,7 @@ fn is_successful_run(past: &PastEvent) -> bool {
     let Some(EventEnd::Released(outcome)) = &past.event.end else {
         return false;
     };
-    past.run.is_some() && outcome.status == OutcomeStatus::Success && !past.details.is_stopped
+    past.run.is_some() && outcome.status == OutcomeStatus::Success && !past.event.is_stopped
 }
 
 /// Returns true if a job with a lower sequence number was skipped after the highest one succeeded, as happens after a
@@ -251,12 +247,8 @@ impl<'a> StalledJob<'a> {
         for step in &explanation.steps {
             path.truncate(step.depth);
             if let (Some(owner), Some(ticket), Some(held_key)) = (&step.owner, step.ticket, path.last())
-                && step.details.freeze.is_some()
-                && step
-                    .details
-                    .promotions
-                    .iter()
-                    .all(|promotion| promotion.ticket != ticket)
+                && step.lock.freeze.is_some()
+                && step.lock.promotions.iter().all(|promotion| promotion.ticket != ticket)
             {
                 jobs.push(Self {
                     owner,

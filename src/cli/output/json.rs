@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ticketlock_client::{
-    Correction, Freeze, FreezeScope, Holder, JobRecord, JobSummary, LockDetails, LockInfo, Mode, MonitoredJob, Outcome,
-    Promotion, Waiter,
+    Correction, Freeze, FreezeScope, Holder, JobRecord, JobSummary, LockInfo, Mode, MonitoredJob, Outcome, Promotion,
+    Waiter,
 };
 
 use super::{time_text, with_field};
@@ -72,37 +72,33 @@ pub fn info_json(info: &LockInfo) -> Value {
 }
 
 /// As [`info_json`], with the freeze, the members, the promotions, the jobs and the unacknowledged grants.
-pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
-    let mut holders = Vec::new();
-    for holder in &info.holders {
-        let member = details.members.get(&holder.ticket).cloned();
-        let members = details.all_members.get(&holder.ticket).cloned();
-        let withdrawn_in = details.unacknowledged_grants.get(&holder.ticket).copied();
-        let object = with_field(holder_json(holder), "member", member);
-        let object = with_field(object, "members", members);
-        let object = with_field(object, "withdrawn_in_ms", withdrawn_in.map(ms));
-        let last_heard = details.last_heard.get(&holder.ticket).copied();
-        let object = with_field(object, "last_heard_ms", last_heard.map(ms));
-        holders.push(with_job(object, holder.ticket, details));
-    }
-    let mut waiters = Vec::new();
-    for waiter in &info.waiters {
-        waiters.push(with_job(waiter_json(waiter), waiter.ticket, details));
-    }
+pub fn detailed_info_json(info: &LockInfo) -> Value {
+    let holders: Vec<Value> = info.holders.iter().map(detailed_holder_json).collect();
+    let waiters: Vec<Value> = info.waiters.iter().map(detailed_waiter_json).collect();
+    let promotions: Vec<Value> = info.promotions.iter().map(promotion_json).collect();
+    let jobs = job_record_json(info.jobs.as_deref().unwrap_or(&JobRecord::default()));
 
-    let promotions: Vec<Value> = details.promotions.iter().map(promotion_json).collect();
     let object = with_field(info_json(info), "holders", Some(holders));
     let object = with_field(object, "waiters", Some(waiters));
     let object = with_field(object, "promotions", Some(promotions));
-    let object = with_field(object, "availability", Some(details.availability.as_str()));
-    let object = with_field(object, "jobs", Some(job_record_json(&details.jobs)));
-    with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
+    let object = with_field(object, "availability", Some(info.availability.as_str()));
+    let object = with_field(object, "jobs", Some(jobs));
+    with_field(object, "freeze", info.freeze.as_deref().map(freeze_json))
 }
 
-/// Adds a holder's or waiter's job ID and sequence number, if it has them.
-fn with_job(object: Value, ticket: u64, details: &LockDetails) -> Value {
-    let object = with_field(object, "once", details.once_ids.get(&ticket).cloned());
-    with_field(object, "sequence", details.sequences.get(&ticket).copied())
+fn detailed_holder_json(holder: &Holder) -> Value {
+    let members = (!holder.members.is_empty()).then(|| holder.members.clone());
+    let object = with_field(holder_json(holder), "member", holder.members.first().cloned());
+    let object = with_field(object, "members", members);
+    let object = with_field(object, "withdrawn_in_ms", holder.withdrawn_in.map(ms));
+    let object = with_field(object, "last_heard_ms", holder.last_heard.map(ms));
+    let object = with_field(object, "once", holder.once.clone());
+    with_field(object, "sequence", holder.sequence)
+}
+
+fn detailed_waiter_json(waiter: &Waiter) -> Value {
+    let object = with_field(waiter_json(waiter), "once", waiter.once.clone());
+    with_field(object, "sequence", waiter.sequence)
 }
 
 fn promotion_json(promotion: &Promotion) -> Value {

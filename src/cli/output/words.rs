@@ -3,21 +3,19 @@
 //!
 //! JSON has the names of the API instead, some of which mean something else: there, a cancelled request is `REVOKED`.
 
-use ticketlock_client::{
-    EventDetails, EventEnd, LockEvent, LockEventKind, LostReason, Outcome, OutcomeStatus, RefusedReason,
-};
+use ticketlock_client::{EventEnd, LockEvent, LockEventKind, LostReason, Outcome, OutcomeStatus, RefusedReason};
 
 pub const WAITING: &str = "waiting";
 pub const HOLDING: &str = "holding";
 
 /// Returns the word for an event.
-pub fn of_event(event: &LockEvent, details: &EventDetails) -> &'static str {
+pub fn of_event(event: &LockEvent) -> &'static str {
     match &event.end {
-        Some(EventEnd::Released(_)) if details.revoked.is_some() => "revoked",
-        Some(EventEnd::Released(_)) if details.is_stopped => "stopped",
+        Some(EventEnd::Released(_)) if event.revoked.is_some() => "revoked",
+        Some(EventEnd::Released(_)) if event.is_stopped => "stopped",
         Some(EventEnd::Released(outcome)) => of_outcome(outcome),
         Some(EventEnd::Lost(reason)) => of_loss(reason),
-        Some(EventEnd::Refused(reason, _)) => of_refusal(*reason, details),
+        Some(EventEnd::Refused(reason, _)) => of_refusal(*reason, event),
         // A request returns to the queue when its unacknowledged grant is withdrawn.
         None if matches!(event.kind, LockEventKind::Queued | LockEventKind::Withdrawn) => WAITING,
         None => event.kind.as_str(),
@@ -43,8 +41,8 @@ fn of_loss(reason: &LostReason) -> &'static str {
     }
 }
 
-fn of_refusal(reason: RefusedReason, details: &EventDetails) -> &'static str {
-    let has_lost_to_number = details.winner.as_ref().is_some_and(|winner| winner.sequence.is_some());
+fn of_refusal(reason: RefusedReason, event: &LockEvent) -> &'static str {
+    let has_lost_to_number = event.winner.as_ref().is_some_and(|winner| winner.sequence.is_some());
     match reason {
         RefusedReason::AlreadyDone => "skipped",
         RefusedReason::Replaced if has_lost_to_number => "skipped",
@@ -59,10 +57,10 @@ fn of_refusal(reason: RefusedReason, details: &EventDetails) -> &'static str {
 }
 
 /// Returns the cause of an event if its word from [`of_event`] does not already imply it.
-pub fn unusual_cause(event: &LockEvent, details: &EventDetails) -> Option<&'static str> {
+pub fn unusual_cause(event: &LockEvent) -> Option<&'static str> {
     match &event.end {
-        _ if details.freeze.is_some() => Some("frozen"),
-        _ if details.is_paused => Some("paused"),
+        _ if event.freeze.is_some() => Some("frozen"),
+        _ if event.is_paused => Some("paused"),
         _ if event.kind == LockEventKind::Withdrawn => Some("unconfirmed"),
         Some(EventEnd::Lost(LostReason::MaxHold)) => Some("max-hold"),
         Some(EventEnd::Refused(RefusedReason::NotAcked, _)) => Some("unconfirmed"),

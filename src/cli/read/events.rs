@@ -1,16 +1,16 @@
 //! Formats how a lock or a wait has ended, in the same way for `history` and `watch`.
 
 use serde_json::{Value, json};
-use ticketlock_client::{EventDetails, EventEnd, JobSummary, LockEvent, LostReason, Obstacle};
+use ticketlock_client::{EventEnd, JobSummary, LockEvent, LostReason, Obstacle};
 
 use crate::cli::output::json::{freeze_json, job_json, mode_json, outcome_json};
 use crate::cli::output::{or_another_client, pair, time_text, words};
 
 /// Formats the details that an event's result word omits: an unusual cause, the holder's note, and the operator or job
 /// that ended the request.
-pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
+pub fn end_fields(event: &LockEvent) -> Vec<String> {
     let mut fields = Vec::new();
-    if let Some(cause) = words::unusual_cause(event, details) {
+    if let Some(cause) = words::unusual_cause(event) {
         fields.push(pair("cause", cause));
     }
 
@@ -21,16 +21,16 @@ pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
         fields.push(pair("note", &outcome.note));
     }
     // Trust this metadata only for a manual hold, where the server sets it. Any other client could forge it.
-    if event.address == "by hand" {
+    if event.is_manual() {
         for name in ["extended_by", "released_by"] {
             if let Some(operator) = event.metadata.get(name) {
                 fields.push(pair(name, operator));
             }
         }
     }
-    if let Some(winner) = &details.winner {
+    if let Some(winner) = &event.winner {
         fields.extend(winner_fields(winner));
-    } else if let Some(revoked) = &details.revoked {
+    } else if let Some(revoked) = &event.revoked {
         fields.push(pair("by", &revoked.by));
         fields.push(pair("message", &revoked.message));
     } else if let Some((by, message)) = operator_and_message(end) {
@@ -71,7 +71,7 @@ fn operator_and_message(end: &EventEnd) -> Option<(&str, &str)> {
     }
 }
 
-pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
+pub fn changed_json(event: &LockEvent) -> Value {
     let (mode, permits) = mode_json(event.mode);
     let end = event.end.as_ref();
     let reason = end.and_then(end_reason);
@@ -95,10 +95,10 @@ pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
         "outcome": outcome,
         "metadata": event.metadata,
         "address": event.address,
-        "stopped": details.is_stopped,
-        "revoked": details.revoked.as_ref().map(|revoked| json!({ "by": revoked.by, "message": revoked.message })),
-        "winner": details.winner.as_ref().map(job_json),
-        "freeze": details.freeze.as_ref().map(freeze_json),
-        "paused": details.is_paused,
+        "stopped": event.is_stopped,
+        "revoked": event.revoked.as_ref().map(|revoked| json!({ "by": revoked.by, "message": revoked.message })),
+        "winner": event.winner.as_deref().map(job_json),
+        "freeze": event.freeze.as_deref().map(freeze_json),
+        "paused": event.is_paused,
     })
 }

@@ -2,7 +2,6 @@
 //! the warnings of all servers.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -28,8 +27,6 @@ struct ActiveServer {
     is_standby: bool,
     /// `None` if it has stopped responding.
     answer: Option<Answer>,
-    /// The time left in a grant pause, if there is one.
-    paused_for: Option<Duration>,
 }
 
 /// What one of the named addresses says about itself.
@@ -71,7 +68,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
         Format::Json => print_json(&health_json(&active, &reports, &findings))?,
         Format::Table => {
             print_line(&active_line(&active))?;
-            if let Some(left) = active.paused_for {
+            if let Some(left) = active.answer.as_ref().and_then(|answer| answer.info.paused_for) {
                 let left = short_duration(left);
                 print_line(&format!(
                     "PAUSED for {left}: grants are paused because the server may have lost locks; renewals and \
@@ -102,8 +99,8 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints a server's warnings, except for a grant pause, which has its own line.
-fn print_warnings(Answer { url, warnings, .. }: &Answer) -> anyhow::Result<()> {
-    for warning in warnings.iter().filter(|warning| warning.kind != "grants_paused") {
+fn print_warnings(Answer { url, info }: &Answer) -> anyhow::Result<()> {
+    for warning in info.warnings.iter().filter(|warning| warning.kind != "grants_paused") {
         print_line(&printable(&format!("WARNING {url} {}", warning.message)))?;
     }
     Ok(())
@@ -111,9 +108,9 @@ fn print_warnings(Answer { url, warnings, .. }: &Answer) -> anyhow::Result<()> {
 
 async fn ask_active(client: &Client, url: String) -> anyhow::Result<ActiveServer> {
     let is_serving = client.health().await?;
-    let (answer, paused_for) = match tokio::try_join!(biased; Answer::of(client, url.clone()), client.paused_for()) {
-        Ok((answer, paused_for)) => (Some(answer), paused_for),
-        Err(error) if error.is_unavailable() => (None, None),
+    let answer = match Answer::of(client, url.clone()).await {
+        Ok(answer) => Some(answer),
+        Err(error) if error.is_unavailable() => None,
         Err(error) => return Err(Error::into(error)),
     };
     Ok(ActiveServer {
@@ -121,7 +118,6 @@ async fn ask_active(client: &Client, url: String) -> anyhow::Result<ActiveServer
         is_serving,
         is_standby: false,
         answer,
-        paused_for,
     })
 }
 
@@ -176,7 +172,7 @@ fn active_line(active: &ActiveServer) -> String {
         Some(answer) => format!(
             "{status} {} {}",
             active.url,
-            describe(&answer.info, answer.partition.as_deref())
+            describe(&answer.info, answer.info.partition.as_deref())
         ),
         None => status.to_owned(),
     }
@@ -216,8 +212,8 @@ fn health_json(active: &ActiveServer, reports: &[Report], findings: &[Finding]) 
         "active_ms": info.and_then(|info| info.active_for).map(ms),
         "version": info.map(|info| &info.version),
         "store": info.map(|info| &info.store),
-        "partition": answer.and_then(|answer| answer.partition.as_ref()),
-        "paused_ms": active.paused_for.map(ms),
+        "partition": info.and_then(|info| info.partition.as_ref()),
+        "paused_ms": info.and_then(|info| info.paused_for).map(ms),
         "shards": info.map(|info| info.shards),
         "uptime_ms": info.map(|info| ms(info.uptime)),
         "warnings": warnings,
@@ -240,5 +236,9 @@ fn report_json(report: &Report) -> Value {
 
 fn warnings_json(answer: Option<&Answer>) -> Vec<Value> {
     let to_json = |warning: &ServerWarning| json!({ "kind": warning.kind, "message": warning.message });
-    answer.iter().flat_map(|answer| &answer.warnings).map(to_json).collect()
+    answer
+        .iter()
+        .flat_map(|answer| &answer.info.warnings)
+        .map(to_json)
+        .collect()
 }

@@ -78,13 +78,12 @@ fn remove_older(history: &mut History, since: SystemTime) {
 /// Prints a key's job record if it can cause requests to be skipped. These lines are not history entries, so they go to
 /// stderr unless stdout is a terminal.
 async fn print_record(client: &Client, key: &str, history: &History) -> std::io::Result<()> {
-    let Ok((_, details)) = client.holders_with_details(key).await else {
-        return Ok(());
-    };
-    if details.jobs.highest.is_none() && details.jobs.ids_total == 0 {
+    let jobs = client.get_with_limit(key, 1).await.ok().and_then(|info| info.jobs);
+    let skipping = jobs.filter(|jobs| jobs.highest.is_some() || jobs.ids_total > 0);
+    if skipping.is_none() {
         return Ok(());
     }
-    let lines = describe_record(key, &details.jobs, &history.events);
+    let lines = describe_record(key, skipping.as_deref(), &history.events);
     if terminal_width().is_some() {
         return print_line(&format!("\n{}", lines.join("\n")));
     }
@@ -124,11 +123,9 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
 
     let since = args.since.as_ref().map(|since| since.time);
     let is_selected = |until: Option<SystemTime>| until.is_some() && until >= since;
-    let lacks_runs = history
-        .gaps
-        .map_or(history.may_lack_runs, |gaps| is_selected(gaps.runs));
+    let lacks_runs = history.gaps.is_some_and(|gaps| is_selected(gaps.runs));
     let lacks_skips = history.gaps.is_some_and(|gaps| is_selected(gaps.skips));
-    let lacks_others = history.gaps.map_or(!args.runs, |gaps| is_selected(gaps.others));
+    let lacks_others = history.gaps.is_some_and(|gaps| is_selected(gaps.others));
     let is_table = args.output == Format::Table;
 
     if lacks_runs {
@@ -186,7 +183,7 @@ fn outcome_at_max_hold(past: &PastEvent) -> Option<Outcome> {
 }
 
 fn json_line(past: &PastEvent) -> Value {
-    let mut object = changed_json(&past.event, &past.details);
+    let mut object = changed_json(&past.event);
     if let Some(fields) = object.as_object_mut() {
         fields.insert("time".to_owned(), time_text(past.time).into());
         fields.insert("event".to_owned(), past.event.kind.as_str().into());
@@ -211,7 +208,7 @@ fn run_json(run: &RecordedRun) -> Value {
 fn row(past: &PastEvent) -> DetailedRow {
     let event = &past.event;
     let mut details = past_version_pairs(past);
-    details.extend(end_fields(event, &past.details));
+    details.extend(end_fields(event));
     if let Some(run) = &past.run {
         if !run.members.is_empty() {
             details.push(members_pair(&run.members));
@@ -225,7 +222,7 @@ fn row(past: &PastEvent) -> DetailedRow {
     }
 
     let cells = vec![
-        words::of_event(event, &past.details).to_owned(),
+        words::of_event(event).to_owned(),
         time_text(past.time),
         printable(&event.key),
         printable(&event.owner),

@@ -6,16 +6,13 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use ticketlock_client::{
-    Availability, Client, Error, FailureKind, HistoryQuery, Holder, LockDetails, LockInfo, Mode, PastEvent,
-    PendingRevoke,
-};
+use ticketlock_client::{Availability, Client, Error, HistoryQuery, Holder, LockInfo, Mode, PastEvent, PendingRevoke};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::cli::act::pool;
 use crate::cli::args::{LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
-use crate::cli::output::jobs::{VERSION_METADATA, describe_record, describe_unsuccessful_run, ticket_version_pairs};
+use crate::cli::output::jobs::{VERSION_METADATA, describe_record, describe_unsuccessful_run, version_pairs};
 use crate::cli::output::json::{detailed_info_json, info_json, ms};
 use crate::cli::output::{
     DetailedRow, Format, client_pairs, commands, describe_freeze, describe_obstacle, describe_promotion, header,
@@ -71,7 +68,9 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
 
 /// Mentions a grant pause, during which an unlisted key cannot be acquired and may still have a holder.
 async fn print_pause(client: &Client) {
-    if let Ok(Some(left)) = client.paused_for().await {
+    if let Ok(server) = client.server_info().await
+        && let Some(left) = server.paused_for
+    {
         print_message(&format!(
             "grants are paused for another {} because the server may have lost locks, so this list may be missing \
              holders; see `ticketlock end-pause --help`",
@@ -81,7 +80,7 @@ async fn print_pause(client: &Client) {
 }
 
 /// Mentions the freezes that overlap the prefix, because they also block keys that are not listed. Errors are ignored,
-/// because older servers do not support freezes.
+/// because the list itself has been printed.
 async fn print_freezes(client: &Client, prefix: &str) {
     let Ok((freezes, _)) = client.freezes(prefix).await else {
         return;
@@ -129,22 +128,22 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
 
 pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
-    let (info, details) = client.get_with_details(&args.key).await?;
+    let info = client.get(&args.key).await?;
     let revokes = pending_revokes(&client, &info).await;
     let mut stdout = std::io::stdout();
 
     if args.output == Format::Json {
         let revokes: Option<Vec<Value>> = revokes.map(|revokes| revokes.iter().map(revoke_json).collect());
-        print_json(&with_field(detailed_info_json(&info, &details), "revokes", revokes))?;
+        print_json(&with_field(detailed_info_json(&info), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
 
-    if let Some(state) = headline(&info, &details) {
+    if let Some(state) = headline(&info) {
         writeln!(stdout, "{}: {state}", shown_key(&args.key))?;
     } else if shown_key(&args.key) != args.key {
         writeln!(stdout, "key: {}", shown_key(&args.key))?;
     }
-    for line in describe_pool_and_jobs(&client, &args.key, &details).await? {
+    for line in describe_pool_and_jobs(&client, &info).await? {
         writeln!(stdout, "{line}")?;
     }
     if let Some(outcome) = &info.pending_outcome {
@@ -161,17 +160,17 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         )?;
     }
 
-    write!(stdout, "{}", table_with_details(show_rows(&info, &details)))?;
-    for promotion in &details.promotions {
+    write!(stdout, "{}", table_with_details(show_rows(&info)))?;
+    for promotion in &info.promotions {
         writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
     }
     for holder in &info.holders {
-        if let Some(unacknowledged) = describe_unacknowledged(holder, &details) {
+        if let Some(unacknowledged) = describe_unacknowledged(holder) {
             writeln!(stdout, "{unacknowledged}")?;
         } else if holder.recovered {
             writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
         } else if !holder.connected {
-            let contact = describe_last_contact(holder, &details);
+            let contact = describe_last_contact(holder);
             writeln!(stdout, "{} {contact}", printable(&holder.owner))?;
         }
     }
@@ -188,7 +187,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "and {unlisted_waiters} more waiting")?;
     }
 
-    if is_unknown(&client, &args.key, &info, &details).await {
+    if is_unknown(&client, &info).await {
         print_message("the server has no record of this key: it is not in use and has no pool or recent history");
     }
     for other in similar_keys(&args.key) {
@@ -204,9 +203,10 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the lines that describe a key's pool and job record.
-async fn describe_pool_and_jobs(client: &Client, key: &str, details: &LockDetails) -> Result<Vec<String>, Error> {
+async fn describe_pool_and_jobs(client: &Client, info: &LockInfo) -> Result<Vec<String>, Error> {
+    let key = &info.key;
     let mut lines = Vec::new();
-    if details.has_pool
+    if info.has_pool
         && let Some(found) = client.pool(key).await?
     {
         lines.push(format!("pool: {}", pool::summary(&found)));
@@ -214,11 +214,11 @@ async fn describe_pool_and_jobs(client: &Client, key: &str, details: &LockDetail
 
     let runs = recorded_runs(client, key).await;
     lines.extend(runs.first().and_then(describe_unsuccessful_run));
-    lines.extend(describe_record(key, &details.jobs, &runs));
+    lines.extend(describe_record(key, info.jobs.as_deref(), &runs));
     Ok(lines)
 }
 
-/// Returns a key's recorded runs, newest first. Returns none on failure, because older servers do not record runs.
+/// Returns a key's recorded runs, newest first. Returns none on failure, because they only add detail to a message.
 pub(super) async fn recorded_runs(client: &Client, key: &str) -> Vec<PastEvent> {
     let history = client.search_history(HistoryQuery::key(key).only_runs()).await;
     history.map(|history| history.events).unwrap_or_default()
@@ -229,24 +229,25 @@ fn is_unused(info: &LockInfo) -> bool {
 }
 
 /// Returns true if the server has no trace of a key, so that it may be mistyped.
-async fn is_unknown(client: &Client, key: &str, info: &LockInfo, details: &LockDetails) -> bool {
-    if !is_unused(info) || details.has_pool || details.jobs.monitoring.is_some() {
+async fn is_unknown(client: &Client, info: &LockInfo) -> bool {
+    let is_monitored = info.jobs.as_ref().is_some_and(|jobs| jobs.monitoring.is_some());
+    if !is_unused(info) || info.has_pool || is_monitored {
         return false;
     }
-    let history = client.search_history(HistoryQuery::key(key).limit(1)).await;
+    let history = client.search_history(HistoryQuery::key(&info.key).limit(1)).await;
     history.is_ok_and(|history| history.events.is_empty())
 }
 
 /// Returns a summary of the key's state, or `None` if the lines for its holders, waiters and lock delay already show
 /// it.
-fn headline(info: &LockInfo, details: &LockDetails) -> Option<String> {
-    if let Some(freeze) = &details.freeze {
+fn headline(info: &LockInfo) -> Option<String> {
+    if let Some(freeze) = &info.freeze {
         return Some(describe_freeze(freeze));
     }
-    let text = match details.availability {
+    let text = match info.availability {
         Availability::Free | Availability::Unknown if is_unused(info) => "free",
         Availability::TooFewMembers | Availability::Moving | Availability::Paused => {
-            describe_obstacle(details.availability)?
+            describe_obstacle(info.availability)?
         }
         _ => return None,
     };
@@ -261,9 +262,9 @@ fn similar_keys(key: &str) -> BTreeSet<String> {
 }
 
 /// Says what shows whether a holder without an open stream is alive.
-pub(super) fn describe_last_contact(holder: &Holder, details: &LockDetails) -> String {
-    match details.last_heard.get(&holder.ticket) {
-        Some(elapsed) => format!("was last heard from {} ago", short_duration(*elapsed)),
+pub(super) fn describe_last_contact(holder: &Holder) -> String {
+    match holder.last_heard {
+        Some(elapsed) => format!("was last heard from {} ago", short_duration(elapsed)),
         None if holder.recovered => "has not been heard from since the server restarted".to_owned(),
         None => "has no open stream".to_owned(),
     }
@@ -273,22 +274,18 @@ fn revoke_json(revoke: &PendingRevoke) -> Value {
     json!({ "fencing_token": revoke.fencing_token, "by": revoke.by, "left_ms": ms(revoke.left) })
 }
 
-/// Returns the pending `ticketlock revoke` deadlines of the key's holders, or `None` if the server does not report
-/// them.
+/// Returns the pending `ticketlock revoke` deadlines of the key's holders, or `None` if reading them fails.
 async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<PendingRevoke>> {
     if info.holders.is_empty() {
         return Some(Vec::new());
     }
-    // An older server with an access file answers an unknown RPC with `PermissionDenied`.
-    let unknown_call = [FailureKind::Unimplemented, FailureKind::PermissionDenied];
-    match client.pending_revokes(&info.key).await {
-        Ok(revokes) => return Some(revokes),
-        Err(Error::Failed(failure)) if unknown_call.contains(&failure.kind) => {}
-        Err(error) => print_message(&format!(
+    let revokes = client.pending_revokes(&info.key).await;
+    if let Err(error) = &revokes {
+        print_message(&format!(
             "failed to check whether a holder was asked to release the lock: {error}"
-        )),
+        ));
     }
-    None
+    revokes.ok()
 }
 
 fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
@@ -305,12 +302,12 @@ fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
 }
 
 /// Says when the server withdraws a holder's grant. Returns `None` if the holder owes no acknowledgment.
-pub(super) fn describe_unacknowledged(holder: &Holder, details: &LockDetails) -> Option<String> {
-    let left = details.unacknowledged_grants.get(&holder.ticket)?;
+pub(super) fn describe_unacknowledged(holder: &Holder) -> Option<String> {
+    let left = holder.withdrawn_in?;
     Some(format!(
         "{} has not acknowledged the grant, which will be withdrawn within {}",
         printable(&holder.owner),
-        short_duration(*left)
+        short_duration(left)
     ))
 }
 
@@ -326,7 +323,7 @@ fn recovered_hint(key: &str, holder: &Holder) -> String {
 }
 
 /// Returns one row per holder, followed by one row per waiter. The first waiter has the number 1.
-fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
+fn show_rows(info: &LockInfo) -> Vec<DetailedRow> {
     let mut rows = Vec::new();
     if !info.holders.is_empty() || !info.waiters.is_empty() {
         rows.push(DetailedRow::header(&[
@@ -343,14 +340,14 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         let cells = vec![
             words::HOLDING.to_owned(),
             printable(&holder.owner),
-            mode_cell(holder.mode, lock_details),
+            mode_cell(holder.mode, info),
             short_duration(holder.held),
             short_duration(holder.lease_left),
             yes_or_no(holder.connected),
         ];
-        let mut details = ticket_version_pairs(holder.ticket, &holder.metadata, lock_details);
-        if let Some(members) = lock_details.all_members.get(&holder.ticket) {
-            details.push(members_pair(members));
+        let mut details = version_pairs(holder.once.as_deref(), holder.sequence, &holder.metadata);
+        if !holder.members.is_empty() {
+            details.push(members_pair(&holder.members));
         } else if let Some(slot) = holder.slot {
             details.push(format!("slot={slot}"));
         }
@@ -364,12 +361,12 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         let cells = vec![
             format!("{} {}", words::WAITING, waiter.position + 1),
             printable(&waiter.owner),
-            mode_cell(waiter.mode, lock_details),
+            mode_cell(waiter.mode, info),
             short_duration(waiter.waited),
             "-".to_owned(),
             yes_or_no(waiter.connected),
         ];
-        let mut details = ticket_version_pairs(waiter.ticket, &waiter.metadata, lock_details);
+        let mut details = version_pairs(waiter.once.as_deref(), waiter.sequence, &waiter.metadata);
         details.push(format!("ticket={}", waiter.ticket));
         details.extend(other_pairs(&waiter.address, &waiter.metadata));
         rows.push(DetailedRow { cells, details });
@@ -378,9 +375,9 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
 }
 
 /// Formats the mode. Omits a pool's capacity, which would include out-of-service members.
-fn mode_cell(mode: Mode, details: &LockDetails) -> String {
+fn mode_cell(mode: Mode, info: &LockInfo) -> String {
     match mode {
-        Mode::Permits { permits, .. } if details.has_pool => format!("permits {permits}"),
+        Mode::Permits { permits, .. } if info.has_pool => format!("permits {permits}"),
         _ => mode_text(mode),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ticketlock_client::{Client, ClientBuilder, Error, ServerInfo, ServerWarning};
+use ticketlock_client::{Client, ClientBuilder, Error, ServerInfo};
 use ticketlock_input::without_secrets;
 
 use crate::cli::args::connection::builder_for;
@@ -24,28 +24,18 @@ pub struct Finding {
 pub struct Answer {
     pub url: String,
     pub info: ServerInfo,
-    boot_id: Vec<u8>,
-    pub partition: Option<String>,
-    pub warnings: Vec<ServerWarning>,
 }
 
 impl Answer {
     pub async fn of(client: &Client, url: String) -> Result<Self, Error> {
-        let ((info, boot_id), partition, warnings) =
-            tokio::try_join!(biased; client.server_info_and_boot_id(), client.partition(), client.warnings())?;
-        Ok(Self {
-            url,
-            info,
-            boot_id,
-            partition,
-            warnings,
-        })
+        let info = client.server_info().await?;
+        Ok(Self { url, info })
     }
 
     /// Returns true if the two servers use different stores for the same keys. Different partitions also have different
     /// store IDs, but their keys are disjoint.
     fn competes_with(&self, other: &Self) -> bool {
-        let are_other_partitions = match (&self.partition, &other.partition) {
+        let are_other_partitions = match (&self.info.partition, &other.info.partition) {
             (Some(own), Some(others)) => own != others && self.info.store == other.info.store,
             _ => false,
         };
@@ -55,7 +45,7 @@ impl Answer {
     /// Only one server can be active on a store, so two such processes must be using separate copies of it.
     fn is_active_beside(&self, other: &Self) -> bool {
         let is_settled = |answer: &Self| answer.info.active_for.is_some_and(|time| time >= SPLIT_BRAIN_AFTER);
-        let is_other_process = self.boot_id != other.boot_id;
+        let is_other_process = self.info.boot_id != other.info.boot_id;
         self.info.store_id == other.info.store_id && is_other_process && is_settled(self) && is_settled(other)
     }
 }

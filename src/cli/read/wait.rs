@@ -80,7 +80,7 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
 
         if may_be_free {
             loop {
-                let (info, details) = client.get_with_details(key).await?;
+                let info = client.get(key).await?;
                 if !info.holders.is_empty() || info.waiters_total > 0 {
                     break;
                 }
@@ -88,8 +88,8 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
                 // so read the state again after a pause.
                 let pause = match info.lock_delay_left {
                     Some(left) => left,
-                    None if details.freeze.is_some() => CHECK_EVERY,
-                    None if matches!(details.availability, Availability::Free | Availability::Unknown) => {
+                    None if info.freeze.is_some() => CHECK_EVERY,
+                    None if matches!(info.availability, Availability::Free | Availability::Unknown) => {
                         return Ok(true);
                     }
                     None => CHECK_EVERY,

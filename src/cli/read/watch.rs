@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
-use ticketlock_client::{Client, Error, EventDetails, LockEvent, LockInfo, Mode, WatchChange, WatchEvent};
+use ticketlock_client::{Client, Error, LockEvent, LockInfo, Mode, WatchChange, WatchEvent};
 use tokio::time::{sleep, timeout};
 
 use super::events::{changed_json, end_fields};
@@ -47,13 +47,13 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
     let mut watch = client.watch(&args.prefix).await?;
     let mut scope = None;
     loop {
-        let next = timeout(SCOPE_CHECK_INTERVAL, watch.next_with_details()).await;
+        let next = timeout(SCOPE_CHECK_INTERVAL, watch.next()).await;
         if watch.scope() != scope.as_ref() {
             scope = watch.scope().cloned();
             print_scope(scope.as_ref());
         }
 
-        let (event, details) = match next {
+        let event = match next {
             Ok(Some(event)) => event?,
             Ok(None) => return Ok(()),
             Err(_) => continue,
@@ -69,9 +69,9 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
 
         let partition = scope.as_ref().map(|scope| scope.partition.as_str());
         match args.output {
-            Format::Json => print_json(&with_field(json_line(&event, &details), "partition", partition))?,
+            Format::Json => print_json(&with_field(json_line(&event), "partition", partition))?,
             Format::Table => {
-                if let Some(line) = text_line(&event, &details) {
+                if let Some(line) = text_line(&event) {
                     print_line(&line)?;
                 }
             }
@@ -85,14 +85,10 @@ fn now() -> String {
 }
 
 /// Formats an event for people. Returns `None` for events that only programs need.
-fn text_line(event: &WatchEvent, details: &EventDetails) -> Option<String> {
+fn text_line(event: &WatchEvent) -> Option<String> {
     let (word, key, fields) = match &event.change {
         WatchChange::Snapshot(info) => (state_word(info), shown_key(&info.key), snapshot_fields(info)),
-        WatchChange::Changed(event) => (
-            words::of_event(event, details),
-            shown_key(&event.key),
-            change_fields(event, details),
-        ),
+        WatchChange::Changed(event) => (words::of_event(event), shown_key(&event.key), change_fields(event)),
         WatchChange::Resync => (
             "resync",
             "some events were missed; the current state follows".to_owned(),
@@ -124,9 +120,9 @@ fn snapshot_fields(info: &LockInfo) -> Vec<String> {
     ]
 }
 
-fn change_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
+fn change_fields(event: &LockEvent) -> Vec<String> {
     let mut fields = vec![pair("owner", &event.owner), format!("queue={}", event.waiters)];
-    fields.extend(end_fields(event, details));
+    fields.extend(end_fields(event));
     if event.mode != Mode::Exclusive {
         fields.push(pair("mode", &mode_text(event.mode)));
     }
@@ -140,12 +136,12 @@ fn change_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
     fields
 }
 
-fn json_line(event: &WatchEvent, details: &EventDetails) -> Value {
+fn json_line(event: &WatchEvent) -> Value {
     let (kind, body) = match &event.change {
         WatchChange::Snapshot(info) => ("snapshot", info_json(info)),
         WatchChange::SnapshotEnd => ("snapshot_end", Value::Null),
         WatchChange::Resync => ("resync", Value::Null),
-        WatchChange::Changed(event) => (event.kind.as_str(), changed_json(event, details)),
+        WatchChange::Changed(event) => (event.kind.as_str(), changed_json(event)),
         _ => ("unknown", Value::Null),
     };
     json!({

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
-use ticketlock_client::{Availability, Explanation, Mode, WaitStep};
+use ticketlock_client::{Availability, Explanation, LockInfo, Mode, WaitStep};
 
 use super::state::{describe_last_contact, describe_unacknowledged, recorded_runs};
 use crate::cli::args::WhyArgs;
@@ -21,7 +21,7 @@ use crate::cli::output::{
 pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let explanation = client.explain_wait(&args.key).await?;
-    if let Some(name) = client.partition().await? {
+    if let Some(name) = client.server_info().await?.partition {
         print_message(&format!(
             "showing only waits in partition {name}; a holder may also be waiting for keys in other partitions"
         ));
@@ -30,7 +30,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     if args.output == Format::Json {
         let mut steps = Vec::new();
         for step in &explanation.steps {
-            let lock = detailed_info_json(&step.lock, &step.details);
+            let lock = detailed_info_json(&step.lock);
             steps.push(json!({
                 "lock": lock,
                 "owner": step.owner,
@@ -58,7 +58,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "{}", job.describe())?;
     }
     if let Some(first) = explanation.steps.first() {
-        for line in describe_record(&args.key, &first.details.jobs, &runs) {
+        for line in describe_record(&args.key, first.lock.jobs.as_deref(), &runs) {
             writeln!(stdout, "{line}")?;
         }
     }
@@ -89,16 +89,16 @@ fn describe(step: &WaitStep) -> String {
     }
     text += &format!("{}: ", shown_key(&lock.key));
 
-    if let Some(freeze) = &step.details.freeze {
+    if let Some(freeze) = &lock.freeze {
         text += &format!("{}; ", describe_freeze(freeze));
     }
-    text += &describe_state(step);
+    text += &describe_state(lock);
 
     if lock.waiters_total > 0 {
         let names = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
         text += &format!("; waiting: {}", names_and_more(names, lock.waiters_total));
     }
-    if step.details.has_pool
+    if lock.has_pool
         && let Some(next) = lock.waiters.first()
         && let Mode::Permits { permits, .. } = next.mode
     {
@@ -115,37 +115,36 @@ fn describe(step: &WaitStep) -> String {
 }
 
 /// Names the holders of a key, and other obstacles except for a freeze.
-fn describe_state(step: &WaitStep) -> String {
-    let WaitStep { lock, details, .. } = step;
-    let obstacle = describe_obstacle(details.availability);
+fn describe_state(lock: &LockInfo) -> String {
+    let obstacle = describe_obstacle(lock.availability);
     let Some(holder) = lock.holders.first() else {
         let state = match obstacle {
             _ if lock.lock_delay_left.is_some() => "blocked by the previous holder's lock delay or minimum hold time",
-            _ if details.freeze.is_some() => "not held",
+            _ if lock.freeze.is_some() => "not held",
             Some(obstacle) => obstacle,
             None if lock.waiters_total == 0 => "free",
-            None if details.availability == Availability::Free => "free (its waiters are skipped until they reconnect)",
+            None if lock.availability == Availability::Free => "free (its waiters are skipped until they reconnect)",
             None => "not held",
         };
         return state.to_owned();
     };
 
     let mut text = describe_holders(&lock.holders);
-    if !holder.connected && !details.unacknowledged_grants.contains_key(&holder.ticket) {
+    if !holder.connected && holder.withdrawn_in.is_none() {
         text += &format!(
             "; the holder {}, and its lease expires in {}",
-            describe_last_contact(holder, details),
+            describe_last_contact(holder),
             short_duration(holder.lease_left)
         );
     }
-    if let Some(unacknowledged) = lock.holders.iter().find_map(|it| describe_unacknowledged(it, details)) {
+    if let Some(unacknowledged) = lock.holders.iter().find_map(describe_unacknowledged) {
         text += &format!("; {unacknowledged}");
     }
-    let unacknowledged_total = details.unacknowledged_grants.len();
+    let unacknowledged_total = lock.holders.iter().filter(|it| it.withdrawn_in.is_some()).count();
     if unacknowledged_total > 1 {
         text += &format!("; {unacknowledged_total} grants are unacknowledged in total");
     }
-    if let (Availability::TooFewMembers | Availability::Paused, Some(obstacle)) = (details.availability, obstacle) {
+    if let (Availability::TooFewMembers | Availability::Paused, Some(obstacle)) = (lock.availability, obstacle) {
         text += &format!("; {obstacle}");
     }
     text

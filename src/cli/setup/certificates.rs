@@ -72,7 +72,7 @@ fn common_name(hosts: &[String], authorities: &[Certificate]) -> String {
 /// Invariant: every version derives the same CA name from a key, because a renewed certificate must name the existing
 /// CA as its issuer.
 fn authority_parameters(key: &KeyPair) -> CertificateParams {
-    // Released programs parse this name in `is_from_init`. Do not reword it.
+    // `is_from_init` recognizes existing certificates by this name, so do not reword it.
     let name = format!("Ticketlock authority {:08x}", crc32fast::hash(key.public_key_raw()));
     let mut parameters = basic_parameters(&name, AUTHORITY_DAYS);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -123,8 +123,7 @@ pub fn is_address(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }
 
-/// True if a CA's name constraints list IP addresses, as version 0.5.0 wrote them. BoringSSL rejects the certificates
-/// of such a CA.
+/// True if a CA's name constraints list IP addresses. BoringSSL rejects the certificates of such a CA.
 pub fn lists_addresses(authorities: &[Certificate]) -> bool {
     permitted_names(authorities)
         .iter()

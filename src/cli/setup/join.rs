@@ -184,7 +184,9 @@ async fn try_connection(invitation: &Invitation, tls: &ClientTls) -> anyhow::Res
         let builder = builder_for(&invitation.endpoints).tls(tls.clone());
         let error = match builder.token(&invitation.token)?.connect().await {
             Ok(client) => return Ok(client.server_url()),
-            Err(error) if error.reason() == "DIFFERENT_STORES" => return Err(error).context("failed to join"),
+            Err(error) if matches!(error.reason(), "DIFFERENT_STORES" | "SERVER_TOO_OLD") => {
+                return Err(error).context("failed to join");
+            }
             Err(error) => error,
         };
 
@@ -303,7 +305,7 @@ fn save(
 const FIRST_LINE: &str = "# Each setting has the form NAME=VALUE.";
 
 /// The line in the file with the variables by which the next `join` recognises the identity.
-/// Released programs parse this line. Do not reword it.
+/// Files on disk contain this line, so do not reword it.
 fn identity_comment(invitation: &Invitation) -> String {
     format!(
         "# Written by `ticketlock join` for the identity {:?}.",

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use ticketlock_input::lookup::HostName;
 
 use crate::net::environment::variable;
-use crate::net::options::TransportOptions;
+use crate::net::lookups::Resolver;
 use crate::platform::{Dial, Io};
 use exceptions::Exceptions;
 use tunnel::HttpProxy;
@@ -56,20 +56,22 @@ pub(crate) struct ProxyRoute {
 }
 
 impl ProxyRoute {
-    /// Returns `None` if no proxy is configured or the endpoint bypasses it.
-    pub(crate) fn new(host: &str, port: u16, transport: &TransportOptions) -> Option<Arc<Self>> {
-        let settings = transport.proxy.as_ref()?;
+    /// Returns `None` if the endpoint bypasses the proxy.
+    pub(crate) fn new(
+        settings: &Arc<ProxySettings>,
+        host: &str,
+        port: u16,
+        resolver: Resolver,
+        user_agent: &str,
+    ) -> Option<Arc<Self>> {
         if settings.exceptions.contains(host, port) {
             return None;
         }
         Some(Arc::new(Self {
             settings: Arc::clone(settings),
-            name: settings
-                .proxy
-                .as_ref()
-                .and_then(|proxy| transport.resolver.name_of(&proxy.host)),
+            name: settings.proxy.as_ref().and_then(|proxy| resolver.name_of(&proxy.host)),
             target: format!("{host}:{port}"),
-            user_agent: transport.user_agent.clone(),
+            user_agent: user_agent.to_owned(),
         }))
     }
 

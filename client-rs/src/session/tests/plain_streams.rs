@@ -105,7 +105,7 @@ fn a_request_that_a_standby_rejects_moves_to_a_new_connection() {
 /// If the lock is gone at the first attempt, another process has released it. Later, an earlier attempt may have.
 #[test]
 fn an_unlock_counts_the_attempts_of_its_transport() {
-    for (attempts, expected) in [(1, LostReason::Unlocked.into()), (2, Unlocked::Unlocked)] {
+    for (attempts, expected) in [(1, LostReason::Disconnected.into()), (2, Unlocked::Unlocked)] {
         let mut timeline = Timeline::new(true);
         let status = timeline.hold(guard(TTL_MS));
         let call = unlock(&mut timeline);
@@ -115,6 +115,7 @@ fn an_unlock_counts_the_attempts_of_its_transport() {
 
         let mut response = v1::UnlockResponse::default();
         response.set_result(v1::UnlockResult::AlreadyReleased);
+        response.set_released_by(v1::ReleasedBy::Unknown);
         timeline.receive(call, 0, Event::Unlock(response));
         let result = status.unlock_result().now_or_never().flatten().expect("answered");
         assert_eq!(result.expect("no error"), expected);

@@ -63,7 +63,7 @@ fn work_of(word: &str) -> Result<Result<(), ()>, Error> {
         ["error"] | ["nested", _] => Ok(Err(())),
         ["not_acquired", reason] => {
             let reason = v1::RefusedReason::from_str_name(&format!("REFUSED_REASON_{reason}"));
-            Err(convert::refused(v1::Refused {
+            Err(convert::keys::refused(v1::Refused {
                 reason: reason.expect("a known reason").into(),
                 ..v1::Refused::default()
             }))

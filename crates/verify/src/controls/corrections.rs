@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use ticketlock_client::{Error, Forget, Outcome, RefusedReason};
 use ticketlock_history::Property;
 
-use super::round::{Found, NAME, Round, Wanted, is_refusal, is_unsupported, unlock};
+use super::round::{Found, NAME, Round, Wanted, is_denied, is_refusal, unlock};
 
 /// `once` IDs and sequence numbers are drawn from these small ranges, so that they repeat often.
 const IDS: u64 = 3;
@@ -36,11 +36,11 @@ enum Answer {
     Replaced,
 }
 
-/// Returns false if the server is too old for corrections, or the token lacks their permission. The key must have no runs.
+/// Returns false if the token lacks the permission for corrections. The key must have no runs.
 pub(super) async fn is_possible(round: &Round<'_>) -> Result<bool, Error> {
     match round.client.forget(&round.key, &Forget::LowerTo(0), NAME, NAME).await {
         Ok(_) => Ok(true),
-        Err(error) if is_unsupported(&error) => Ok(false),
+        Err(error) if is_denied(&error) => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock_client::{Error, FreezeScope, Guard};
 use ticketlock_history::Property;
 
-use super::round::{Found, GrantedRequest, NAME, Round, Wanted, is_unsupported};
+use super::round::{Found, GrantedRequest, NAME, Round, Wanted, is_denied};
 
 const FREEZE_DURATION: Duration = Duration::from_secs(30);
 /// The checks only assume that a freeze lasts this long, because the servers' clocks may differ.
@@ -36,7 +36,6 @@ pub(super) async fn check(round: &mut Round<'_>) -> Result<Found, Error> {
     } else {
         FreezeScope::Key(round.key.clone())
     };
-    let may_skip = round.is_server_recent().await;
     let reliable_until = round.clock.now() + FREEZE_RELIABLE;
     round.client.freeze(&scope, FREEZE_DURATION, NAME, NAME).await?;
     round.pause(round.ttl).await;
@@ -46,7 +45,7 @@ pub(super) async fn check(round: &mut Round<'_>) -> Result<Found, Error> {
     }
     let mut held = Vec::new();
     for _ in 0..2 {
-        let skips = may_skip && round.random.below(3) == 0;
+        let skips = round.random.below(3) == 0;
         promote_any(round, &mut tickets, skips).await?;
         held.extend(round.next_grant(round.ttl / 20).await.map(|granted| granted.guard));
     }
@@ -90,9 +89,18 @@ async fn promote_any(round: &Round<'_>, tickets: &mut Tickets, mut skips: bool) 
     }
     let position = round.random.below(tickets.waiting.len() as u64) as usize;
     let ticket = tickets.waiting.remove(position);
-    let promote = |skips| round.client.promote_and_report(&round.key, ticket, skips, NAME, NAME);
+    let promote = async |skips| {
+        if skips {
+            round
+                .client
+                .promote_skip_overtaken(&round.key, ticket, NAME, NAME)
+                .await
+        } else {
+            round.client.promote(&round.key, ticket, NAME, NAME).await
+        }
+    };
     let result = match promote(skips).await {
-        Err(error) if skips && is_unsupported(&error) => {
+        Err(error) if skips && is_denied(&error) => {
             skips = false;
             promote(skips).await?
         }

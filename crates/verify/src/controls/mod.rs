@@ -1,8 +1,8 @@
 //! Performs operator actions, and checks their effect on the same client's lock requests.
 //!
 //! The checks run in *rounds*. Each round has its own key, and is abandoned if an operator call fails, because that
-//! call may still take effect later. A round skips features that an older server lacks, and calls that need the
-//! `forget`, `cancel` or `inspect` permission if the token does not have it.
+//! call may still take effect later. A round skips calls that need the `forget`, `cancel` or `inspect` permission if
+//! the token does not have it.
 
 mod corrections;
 mod freezes;

@@ -44,7 +44,6 @@ impl From<&GrantedRequest> for Holder {
 
 /// Changes a pool at random while its members are taken and released.
 pub(super) async fn check_changes(round: &mut Round<'_>) -> Result<Found, Error> {
-    let permits_max = if round.is_server_recent().await { 2 } else { 1 };
     let mut definitions = Vec::new();
     let mut held: Vec<GrantedRequest> = Vec::new();
     for _ in 0..4 {
@@ -55,7 +54,7 @@ pub(super) async fn check_changes(round: &mut Round<'_>) -> Result<Found, Error>
         define(round, names, &mut definitions).await?;
         round.pause(round.ttl / if held.is_empty() { 2 } else { 100 }).await;
         for _ in 0..2 {
-            let permits = 1 + round.random.below(permits_max) as u32;
+            let permits = 1 + round.random.below(2) as u32;
             let capacity = if round.random.below(3) == 0 { 2 } else { 0 };
             round.request(Wanted::Members { permits, capacity }).await;
         }
@@ -76,9 +75,6 @@ pub(super) async fn check_changes(round: &mut Round<'_>) -> Result<Found, Error>
 
 /// Replaces all members of a pool while one holder has them. Nobody else uses the key, so each result is known.
 pub(super) async fn check_replacement(round: &mut Round<'_>) -> Result<Found, Error> {
-    if !round.is_server_recent().await {
-        return check_changes(round).await;
-    }
     let found = replace_members(round).await?;
     if found.is_none() {
         round.client.remove_pool(&round.key, NAME, NAME).await?;

@@ -132,16 +132,10 @@ impl<'a> Round<'a> {
         sleep(self.random.duration_below(longest)).await;
     }
 
-    /// Returns `Unknown` if the server is too old to tell, or the token may not inspect the key.
+    /// Returns `Unknown` if the call fails, for example because the token may not inspect the key.
     pub(super) async fn availability(&self) -> Availability {
-        let read = self.client.get_with_details(&self.key).await;
-        read.map_or(Availability::Unknown, |(_, details)| details.availability)
-    }
-
-    /// Returns true if the server is known to support several members per holder, and promotions that skip overtaken
-    /// tickets. Such servers are recognized by reporting a key's availability.
-    pub(super) async fn is_server_recent(&self) -> bool {
-        self.availability().await != Availability::Unknown
+        let read = self.client.get(&self.key).await;
+        read.map_or(Availability::Unknown, |info| info.availability)
     }
 }
 
@@ -149,9 +143,9 @@ pub(super) fn is_refusal(error: &Error, reason: RefusedReason) -> bool {
     error.reason() == reason.as_str()
 }
 
-/// Returns true if a call has had no effect, because the server does not know it or the token lacks its permission.
-pub(super) fn is_unsupported(error: &Error) -> bool {
-    ["UNIMPLEMENTED", "PERMISSION_DENIED"].contains(&error.reason())
+/// Returns true if a call has had no effect, because the token lacks its permission.
+pub(super) fn is_denied(error: &Error) -> bool {
+    error.reason() == "PERMISSION_DENIED"
 }
 
 /// Returns an error unless the server has confirmed that this unlock has ended the lock.
