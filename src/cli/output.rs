@@ -32,7 +32,6 @@ pub enum Format {
 /// Prints a human-readable message to stderr. Newlines are preserved, so pass any untrusted part through [`printable`]
 /// first.
 pub fn print_message(text: &str) {
-    // Parsed text: released GitLab templates match the prefix `ticketlock: `.
     // Write the whole line in one call, so that it is not mixed with lines of other processes.
     let _ = io::stderr()
         .lock()
