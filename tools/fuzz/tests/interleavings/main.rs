@@ -35,7 +35,7 @@ use ticketlock::internals::store::{MemoryStore, Store};
 use ticketlock_core::command::{LockRequest, Unlock};
 use ticketlock_core::output::Event;
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{DetachCause, LockSpec, Outcome, StreamKind, Token};
+use ticketlock_core::types::{DetachCause, LockSpec, StreamKind, Token};
 
 /// The number of schedules per test and scheduler. The environment variable `TICKETLOCK_SCHEDULES` overrides it.
 const SCHEDULES: usize = 1_000;
