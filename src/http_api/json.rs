@@ -4,13 +4,13 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
-/// Returns the fields of the JSON object in a body. An empty body has none. The error is a message for the client.
-pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
-    let text = ticketlock_input::decode(body).map_err(|error| format!("invalid request body: {error}"))?;
+/// Returns the fields of the JSON object in a body, or `None` if it is empty. The error is a message for the client.
+pub(super) fn parse_body(body: &[u8]) -> Result<Option<Map<String, Value>>, String> {
+    let text = ticketlock_input::decode(body).map_err(|_| "the request body is not UTF-8; send it as UTF-8")?;
     if text.trim().is_empty() {
-        return Ok(Map::new());
+        return Ok(None);
     }
-    serde_json::from_str(&text).map_err(|error| {
+    serde_json::from_str(&text).map(Some).map_err(|error| {
         let problem = ticketlock_input::without_values(&error.to_string());
         format!("the request body must be a single JSON object, with double quotes and no comments: {problem}")
     })

@@ -20,7 +20,7 @@ use std::sync::{Arc, LazyLock};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, Query, RawPathParams, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
@@ -365,7 +365,15 @@ impl HttpApi {
             cause if cause.is::<LengthLimitError>() => Problem::too_large(bytes_max),
             _ => malformed("the request body is incomplete or incorrectly framed; send the request again".to_owned()),
         })?;
-        fields.extend(parse_body(&body).map_err(malformed)?);
+        match parse_body(&body).map_err(malformed)? {
+            Some(from_body) => fields.extend(from_body),
+            // Every POST call has a required field.
+            None if parts.method == Method::POST && fields.is_empty() => {
+                let problem = "the request body is empty; send a JSON object, as described in /openapi.json";
+                return Err(malformed(problem.to_owned()));
+            }
+            None => {}
+        }
 
         convert_uuid(&mut fields);
         if call == "Lock" && delivery == Delivery::Result && !fields.contains_key("onDisconnect") {

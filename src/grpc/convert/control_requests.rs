@@ -67,11 +67,15 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
     let count = request.members.len();
     let has_capacity = capacity > 0;
     let has_members = count > 0;
-    if has_capacity == has_members {
+    if has_capacity && has_members {
         return Err(invalid_pool(
             "members",
-            "set either members or a capacity of at least 1, but not both",
+            "set either members or a capacity, but not both",
         ));
+    }
+    if !has_capacity && !has_members {
+        let problem = "the list is empty; name at least one member, or set a capacity of at least 1";
+        return Err(invalid_pool("members", problem));
     }
     if capacity as usize > MEMBERS_MAX {
         let problem = format!("expected at most {MEMBERS_MAX}, got {capacity}");

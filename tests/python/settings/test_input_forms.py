@@ -92,6 +92,12 @@ class InputFormsTest(UserFilesTest):
         self.assertNotIn("quote", output)
         self.check(78, "strings in quotes", *CHECK, CONFIG=self.file("log = info"))
 
+    def test_empty_input_is_called_empty(self) -> None:
+        self.serve()
+        self.check(64, "members: the list is empty", "pool", "set", "p", "--members=\n")
+        for body in (b"", b"\r\n"):
+            self.assertIn("the request body is empty", self.post(body))
+
     def test_columns_are_aligned_after_wide_characters(self) -> None:
         self.serve()
         for key in ("部署部署", "deploy"):
