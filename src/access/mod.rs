@@ -341,7 +341,7 @@ impl Identified {
             }
         }
         if self.token.is_none() {
-            // Current and earlier clients parse this suffix: do not reword it or append anything after it.
+            // All five clients parse this suffix: do not reword it or append anything after it.
             text += "; clients without a token are anonymous";
         }
 
