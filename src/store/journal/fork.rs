@@ -6,25 +6,26 @@
 
 use std::sync::{Arc, Weak};
 
-use super::entry::EntryHeader;
+use super::entry::{EntryHeader, StoreIdentity};
 use super::inbox::{Inbox, WriterRequest};
 use crate::store::types::Role;
+use crate::sync::watch;
 
 /// Lets a periodic task report the database's newest entry to the writer.
 pub(in crate::store) struct ForkCheck {
     inbox: Weak<Inbox>,
+    role: watch::Receiver<Role>,
 }
 
 impl ForkCheck {
-    pub(super) fn new(inbox: &Arc<Inbox>) -> Self {
+    pub(super) fn new(inbox: &Arc<Inbox>, role: watch::Receiver<Role>) -> Self {
         let inbox = Arc::downgrade(inbox);
-        Self { inbox }
+        Self { inbox, role }
     }
 
     /// Only an active server needs the check. A standby compares the headers that it polls.
     pub(in crate::store) fn is_needed(&self) -> bool {
-        let inbox = self.inbox.upgrade();
-        inbox.is_some_and(|inbox| *inbox.role.borrow() == Role::Active)
+        self.inbox.strong_count() > 0 && *self.role.borrow() == Role::Active
     }
 
     /// Fails the store if `newest` proves a fork. The writer decides, because only it knows its own newest entry.
@@ -39,14 +40,14 @@ impl ForkCheck {
 /// writer's newest entry.
 pub(super) fn find_fork(requests: &[WriterRequest], own: &EntryHeader) -> Option<String> {
     requests.iter().find_map(|request| match request {
-        WriterRequest::CheckFork(found) if found.id.number > own.id.number => describe_fork(found, own),
+        WriterRequest::CheckFork(found) if found.id.number > own.id.number => describe_fork(found, own.store),
         _ => None,
     })
 }
 
-/// Returns why the store must fail if `found` and `own` belong to different stores.
-pub(super) fn describe_fork(found: &EntryHeader, own: &EntryHeader) -> Option<String> {
-    (found.store.store_id != own.store.store_id).then(|| {
+/// Returns why the store must fail if `found` does not belong to this server's `own` store.
+pub(super) fn describe_fork(found: &EntryHeader, own: StoreIdentity) -> Option<String> {
+    (found.store.store_id != own.store_id).then(|| {
         format!(
             "the journal has forked: entry {} belongs to a different store, probably because a dump or a backup was \
              restored while this server was running. Stop the jobs that got their locks from the previous store, \

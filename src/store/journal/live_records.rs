@@ -15,6 +15,7 @@ use super::decode::EntryPart;
 use super::encode::{EncodedChanges, encode_change};
 use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
+use super::offload::offload;
 use super::record_format::{StartTimes, period_to_wire};
 use crate::store::shard_records::{Applied, RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, StoredHistory};
@@ -25,6 +26,8 @@ const GARBAGE_BYTES_MAX: u64 = 1024 * 1024;
 const REWRITE_BYTES_MIN: u64 = 64 * 1024;
 /// The fixed cost, in bytes of compaction budget, of examining a record version, even an outdated one.
 const RECORD_SCAN_BYTES: u64 = 16;
+/// The records of a smaller journal are freed within a few milliseconds.
+const SLOW_TO_FREE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Where the latest version of a record is stored: the entry number, the encoded size and the accompanying times.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +93,12 @@ impl LiveRecords {
             uncommitted_grants: Vec::new(),
             jobs: JobList::default(),
         }
+    }
+
+    /// Frees the records. If there are many, another thread does that, so that the writer is not delayed.
+    pub(super) fn discard(self, may_use_thread: bool) {
+        let uses_thread = may_use_thread && self.journal_bytes >= SLOW_TO_FREE_BYTES;
+        drop(offload(uses_thread, move || drop(self)));
     }
 
     /// Replays the next part of an entry that was read from the journal.

@@ -4,11 +4,13 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `writer` | batching the changes of all shards into entries, which a [`JournalDriver`] persists |
+//! | `roles`, `writer` | the writer: its two roles, and what they have in common |
+//! | `inbox`, `status` | the writer's queue of requests, and what it publishes |
+//! | `roles::standby` | waiting for the active server to stop, and taking over |
+//! | `roles::active` | batching the changes of all shards into entries, which a [`JournalDriver`] persists |
 //! | `commit_delay` | deciding when to wait for a larger batch |
 //! | `replay` | rebuilding the records from the entries |
 //! | `live_records` | tracking which entries are still needed |
-//! | `online_backup` | encoding a backup while the writer keeps writing heartbeats |
 //! | `offload` | keeping long computations off the writer's thread |
 //! | `entry`, `messages` | the entry format |
 //! | `encode`, `decode`, `record_format` | encoding and decoding |
@@ -33,13 +35,13 @@ mod job_list;
 mod live_records;
 mod messages;
 mod offload;
-mod online_backup;
 mod partition;
 mod partition_admin;
 mod record_format;
 mod replay;
+mod roles;
 mod rollback;
-mod take_over;
+mod status;
 mod write_times;
 mod writer;
 
@@ -54,13 +56,17 @@ use super::{
     StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 use crate::store::maintenance::Maintenance;
+use crate::store::settings::StoredSettings;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, block_on, oneshot};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
+use capacity::Capacity;
 use encode::EncodedChanges;
 use inbox::{Inbox, WriterRequest};
-use writer::JournalWriter;
+use roles::WriterRole;
+use status::WriterStatus;
+use writer::Writer;
 
 pub use backup::Backup;
 pub use driver::{DriverError, JournalDriver};
@@ -94,6 +100,7 @@ pub struct JournalStore {
     pub(super) maintenance: Maintenance,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
+    status: Arc<WriterStatus>,
     /// The same clock that the writer uses.
     pub(super) clock: Clock,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
@@ -115,38 +122,42 @@ impl JournalStore {
     ) -> Result<Self, DriverError> {
         let driver = Arc::new(driver);
         let inbox = Arc::new(Inbox::new());
+        let status = Arc::new(WriterStatus::new());
+        let settings = Arc::new(StoredSettings::default());
         let partition = assignment.clone().filter(|partition| !partition.name().is_empty());
 
-        let (sender, started) = oneshot::channel();
-        let writer_driver = Arc::clone(&driver);
-        let writer_inbox = Arc::clone(&inbox);
-        let writer_options = options.clone();
-        let writer_partition = partition.clone();
-        let run = async move {
-            let newest = match writer_driver.newest().await {
-                Ok(newest) => newest,
-                Err(error) => return drop(sender.send(Err(error))),
-            };
-            let is_shared = writer_driver.is_shared();
-            let mut writer =
-                JournalWriter::new(writer_driver, writer_inbox, clock, ids, &writer_options, newest.clone());
-            writer.partition = writer_partition;
-
-            let started = match assignment {
-                Some(unnamed) if unnamed.name().is_empty() && newest.id.number == 0 => {
-                    unnamed.check_unpartitioned().await
-                }
-                // The writer starts as a standby, and takes over later.
-                _ if is_shared => Ok(()),
-                _ => writer.take_over(&newest).await,
-            };
-            if let Err(error) = started {
-                return drop(sender.send(Err(error)));
+        let writer = Writer {
+            driver: Arc::clone(&driver),
+            inbox: Arc::clone(&inbox),
+            status: Arc::clone(&status),
+            settings: Arc::clone(&settings),
+            options: options.clone(),
+            partition: partition.clone(),
+            clock,
+            ids,
+            epochs: Vec::new(),
+            capacity: Capacity::new(),
+            full_since: None,
+        };
+        let start = async move {
+            let newest = writer.driver.newest().await?;
+            if let Some(unnamed) = assignment
+                && unnamed.name().is_empty()
+                && newest.id.number == 0
+            {
+                unnamed.check_unpartitioned().await?;
             }
-
-            let _ = sender.send(Ok(newest.store));
-            let is_active = !is_shared;
-            writer.run(is_active).await;
+            Ok((newest.store, WriterRole::start(writer, &newest).await?))
+        };
+        let (sender, started) = oneshot::channel();
+        let run = async move {
+            match start.await {
+                Ok((identity, role)) => {
+                    let _ = sender.send(Ok(identity));
+                    role.run().await;
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            }
         };
 
         let writer = if options.has_thread {
@@ -168,9 +179,9 @@ impl JournalStore {
             keeps_commit_order: true,
             unsynced_lease_max: driver.unsynced_lease_max(),
             lost_lease_max: driver.lost_lease_max(),
-            role: driver.is_shared().then(|| inbox.role.subscribe()),
+            role: driver.is_shared().then(|| status.role.subscribe()),
             partition,
-            settings: Arc::clone(&inbox.settings),
+            settings,
         };
         let maintenance = driver.maintenance();
         // Only the writer holds a strong reference to the driver, so that the driver is dropped when the writer exits
@@ -185,6 +196,7 @@ impl JournalStore {
             maintenance,
             identity,
             inbox,
+            status,
             clock,
             free_bytes: Box::new(move || driver.upgrade()?.free_bytes()),
             writer,
@@ -234,13 +246,13 @@ impl JournalStore {
     }
 
     pub(super) fn fork_check(&self) -> ForkCheck {
-        ForkCheck::new(&self.inbox)
+        ForkCheck::new(&self.inbox, self.status.role.subscribe())
     }
 
     /// Waits until the store fails, and returns the reason. The server must then exit, because it can no longer persist
     /// anything.
     pub fn failed(&self) -> impl Future<Output = String> + Send + 'static {
-        let mut failure = self.inbox.failure.subscribe();
+        let mut failure = self.status.failure.subscribe();
         async move {
             match failure.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
                 Ok(reason) => reason.unwrap_or_default(),
@@ -314,25 +326,25 @@ impl Store for JournalStore {
     }
 
     fn status(&self) -> StoreStatus {
-        let inbox = &self.inbox;
+        let status = &self.status;
         // Release each mutex before taking the next.
         let durability = *self.durability.lock();
-        let problem = inbox.problem.lock().clone();
-        let full_reason = *inbox.full_reason.lock();
+        let problem = status.standby.problem.lock().clone();
+        let full_reason = *status.standby.full_reason.lock();
         let write_obstacle = self.write_obstacle.lock().clone();
-        let is_take_over = *inbox.is_take_over.lock();
+        let is_take_over = status.active.is_take_over.load(Ordering::SeqCst);
         let failing_tasks = self.maintenance.failing();
         let client_certificate = *self.client_certificate.lock();
 
         let now = self.clock.now();
-        let times = inbox.write_times.lock();
+        let times = status.write_times.lock();
         StoreStatus {
             durability,
-            is_full: inbox.is_full(),
+            is_full: status.is_full(),
             problem: problem.or(full_reason.map(str::to_owned)),
-            used_bytes: inbox.used_bytes.load(Ordering::Relaxed),
-            repeated_writes: inbox.repeated_writes.load(Ordering::Relaxed),
-            rollbacks: inbox.rollbacks.load(Ordering::Relaxed),
+            used_bytes: status.active.used_bytes.load(Ordering::Relaxed),
+            repeated_writes: status.active.repeated_writes.load(Ordering::Relaxed),
+            rollbacks: status.rollbacks.load(Ordering::Relaxed),
             hanging_write: times.hanging(now),
             slow_write: times.slow(now, self.info.role.is_some()),
             write_obstacle,
@@ -349,7 +361,7 @@ impl Store for JournalStore {
     }
 
     fn load(&self, unsent: usize) -> StoreLoad {
-        if self.inbox.is_full() {
+        if self.status.is_full() {
             StoreLoad::Full
         } else if self.inbox.is_overloaded(unsent) {
             StoreLoad::Overloaded
@@ -397,7 +409,7 @@ impl Store for JournalStore {
     }
 
     fn pause(&self) -> Option<StoredPause> {
-        let end = (*self.inbox.pause_end.lock())?;
+        let end = (*self.status.pause_end.lock())?;
         let is_active = self
             .info
             .role
@@ -405,13 +417,13 @@ impl Store for JournalStore {
             .is_none_or(|role| *role.borrow() == Role::Active);
         is_active.then(|| StoredPause {
             left: end.since(self.clock.now()),
-            is_after_restore: self.inbox.is_restore_pause.load(Ordering::SeqCst),
+            is_after_restore: self.status.is_restore_pause.load(Ordering::SeqCst),
         })
     }
 
     fn end_pause(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         let (reply, ended) = oneshot::channel();
-        let rollbacks = self.inbox.rollbacks.load(Ordering::Relaxed);
+        let rollbacks = self.status.rollbacks.load(Ordering::Relaxed);
         self.inbox.push(WriterRequest::EndPause { rollbacks, reply });
         Box::pin(async move { ended.await.unwrap_or_else(|_| Err(writer_ended())) })
     }
@@ -422,7 +434,7 @@ impl Store for JournalStore {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.inbox.close();
-        let mut ended = self.inbox.ended.subscribe();
+        let mut ended = self.status.ended.subscribe();
         // `wait_for` cannot fail, because the sender lives as long as this store.
         Box::pin(async move { drop(ended.wait_for(|ended| *ended).await) })
     }

@@ -16,8 +16,8 @@ use ticketlock_core::types::{OnDisconnect, Time, Token};
 
 use super::driver::JournalDriver;
 use super::entry::{DOUBT_ENDED, EntryHeader, EntryId};
-use super::inbox::Inbox;
 use super::live_records::LiveRecords;
+use super::status::WriterStatus;
 use super::writer::FAILOVER_TIMEOUT;
 use crate::sync::Ordering;
 use crate::system::clock::Clock;
@@ -28,9 +28,9 @@ pub(super) const UNKNOWN_LEASES_PAUSE: Duration = Duration::from_secs(30);
 /// Bound: how many holders of lost locks are logged, because the writer cannot append entries while it is logging.
 const LOGGED_HOLDERS_MAX: usize = 1_000;
 
-/// Tracks which entries the journal must contain in order to detect rollbacks, and manages the resulting grant pause.
-pub(super) struct Rollbacks {
-    inbox: Arc<Inbox>,
+/// Tracks which entries the journal must contain while this server is a standby, and sets the grant pause at its takeover.
+pub(super) struct RollbackDetector {
+    status: Arc<WriterStatus>,
     clock: Clock,
     /// What this server had committed when it stepped down. Kept until it knows whether the journal lost any of it and,
     /// if so, until it takes over or those leases expire.
@@ -39,47 +39,40 @@ pub(super) struct Rollbacks {
     last_seen: u64,
     /// The value of `last_seen` when it last increased. A takeover from a lower entry number proves a rollback.
     reached: u64,
-    /// True if the next entry must record that no ticket is in doubt any longer (S3).
-    has_doubt_ended: bool,
-    /// True if the entry being written ends the pause at an operator's request.
-    is_ending_pause: bool,
-    /// The number of the first entry in which this server recorded the pause. Cleared if that entry may be missing from
-    /// the journal.
+    /// The number of the first entry in which this server recorded the pause while it was active. Cleared if that entry
+    /// may be missing from the journal.
     pause_entry: Option<u64>,
 }
 
-impl Rollbacks {
-    pub(super) fn new(inbox: Arc<Inbox>, clock: Clock) -> Self {
+impl RollbackDetector {
+    pub(super) fn new(status: &Arc<WriterStatus>, clock: Clock) -> Self {
         Self {
-            inbox,
+            status: Arc::clone(status),
             clock,
             committed: None,
             last_seen: 0,
             reached: 0,
-            has_doubt_ended: false,
-            is_ending_pause: false,
             pause_entry: None,
         }
     }
 
-    /// Saves the last committed entry and the holds and delays in `live`, to compare them with the journal later. Call
-    /// this when the server steps down.
-    pub(super) fn remember(&mut self, last_entry: EntryId, live: &LiveRecords) {
+    /// Saves the last committed entry and the holds and delays in `live`, to compare them with the journal later.
+    pub(super) fn after_step_down(pause: PauseRecorder, last_entry: EntryId, live: &LiveRecords) -> Self {
         let promises = promises_in(live);
         let longest = promises.values().map(|promise| promise.terms.length).max();
-        let stopped_at = self.clock.now();
-        self.committed = Some(CommittedState {
+        let stopped_at = pause.clock.now();
+        let committed = CommittedState {
             last_entry,
             stopped_at,
             promises_end: stopped_at.after(longest.unwrap_or_default()),
             promises,
             is_lost: false,
-        });
-        self.last_seen = 0;
-        self.reached = 0;
-        self.has_doubt_ended = false;
-        self.is_ending_pause = false;
-        self.pause_entry = self.pause_entry.filter(|number| *number <= last_entry.number);
+        };
+        Self {
+            committed: Some(committed),
+            pause_entry: pause.first_entry.filter(|number| *number <= last_entry.number),
+            ..Self::new(&pause.status, pause.clock)
+        }
     }
 
     /// Checks the newest entry for signs of a rollback. Call this after each successful poll by a standby.
@@ -111,7 +104,7 @@ impl Rollbacks {
             .await;
         match found {
             Some(found) if found.number == own.number && found != own => {
-                committed.report_loss(&self.inbox);
+                committed.report_loss(&self.status);
                 self.pause_entry = None;
             }
             Some(_) => {
@@ -140,19 +133,18 @@ impl Rollbacks {
 
     /// Sets the grant pause after a takeover. The takeover appended an entry directly after `before`, which proves that
     /// `before` was the newest entry and not a stale read.
-    pub(super) fn decide_pause(&mut self, before: &EntryHeader, loaded: &LiveRecords) {
+    pub(super) fn decide_pause(mut self, before: &EntryHeader, loaded: &LiveRecords) {
         let now = self.clock.now();
         // If another server has inherited our pause, only the journal shows whether an operator has ended it since.
         let is_passed_on = self.pause_entry.is_some() && self.committed.is_none();
-        self.pause_entry = None;
 
         let for_new_rollback = match self.committed.take() {
             Some(mut committed) if committed.is_missing_at(before.id) => {
-                committed.report_loss(&self.inbox);
+                committed.report_loss(&self.status);
                 committed.pause_end(loaded)
             }
             None if before.id.number < self.reached => {
-                report_loss(&self.inbox, self.reached);
+                report_loss(&self.status, self.reached);
                 tracing::warn!(
                     "cannot list the holders of lost locks because this server was a standby; a lost lock whose lease \
                      outlasts the grant pause may be granted to a second holder"
@@ -163,16 +155,40 @@ impl Rollbacks {
         };
         let stored = loaded.pause_left(before).map(|left| now.after(left));
 
-        let mut pause_end = self.inbox.pause_end.lock();
+        let mut pause_end = self.status.pause_end.lock();
         // Keep a pause that is still running, because a second rollback may have removed the entries that record it.
         let unfinished = pause_end.filter(|end| *end > now && !is_passed_on);
         *pause_end = for_new_rollback.max(stored).max(unfinished);
 
-        let is_restore_pause = &self.inbox.is_restore_pause;
+        let is_restore_pause = &self.status.is_restore_pause;
         let follows_rollback = for_new_rollback.is_some()
             || (stored.is_some() && !loaded.is_restore_pause)
             || (unfinished.is_some() && !is_restore_pause.load(Ordering::SeqCst));
         is_restore_pause.store(!follows_rollback, Ordering::SeqCst);
+    }
+}
+
+/// Records the grant pause in the active server's entries.
+pub(super) struct PauseRecorder {
+    status: Arc<WriterStatus>,
+    clock: Clock,
+    /// True if the next entry must record that no ticket is in doubt any longer (S3).
+    has_doubt_ended: bool,
+    /// True if the entry being written ends the pause at an operator's request.
+    is_ending_pause: bool,
+    /// The number of the first entry that records the pause.
+    first_entry: Option<u64>,
+}
+
+impl PauseRecorder {
+    pub(super) fn new(status: &Arc<WriterStatus>, clock: Clock) -> Self {
+        Self {
+            status: Arc::clone(status),
+            clock,
+            has_doubt_ended: false,
+            is_ending_pause: false,
+            first_entry: None,
+        }
     }
 
     /// Makes the current entry record that the pause is over. Tickets stay in doubt.
@@ -183,7 +199,7 @@ impl Rollbacks {
     /// Call this once the current entry is committed. An operator's `end-pause` takes effect only then.
     pub(super) fn on_entry_committed(&mut self) {
         if std::mem::take(&mut self.is_ending_pause)
-            && let Some(end) = &mut *self.inbox.pause_end.lock()
+            && let Some(end) = &mut *self.status.pause_end.lock()
         {
             *end = self.clock.now();
         }
@@ -193,7 +209,7 @@ impl Rollbacks {
     /// over.
     pub(super) fn end_doubt(&mut self) {
         let now = self.clock.now();
-        let ended = self.inbox.pause_end.lock().take_if(|end| *end <= now);
+        let ended = self.status.pause_end.lock().take_if(|end| *end <= now);
         self.has_doubt_ended |= ended.is_some();
     }
 
@@ -202,8 +218,8 @@ impl Rollbacks {
         if std::mem::take(&mut self.has_doubt_ended) {
             return Some(DOUBT_ENDED);
         }
-        let end = (*self.inbox.pause_end.lock())?;
-        self.pause_entry.get_or_insert(header.id.number);
+        let end = (*self.status.pause_end.lock())?;
+        self.first_entry.get_or_insert(header.id.number);
 
         let left = if self.is_ending_pause {
             Duration::ZERO
@@ -234,10 +250,10 @@ impl CommittedState {
         self.is_lost || (newest.number <= self.last_entry.number && newest != self.last_entry)
     }
 
-    fn report_loss(&mut self, inbox: &Inbox) {
+    fn report_loss(&mut self, status: &WriterStatus) {
         if !self.is_lost {
             self.is_lost = true;
-            report_loss(inbox, self.last_entry.number);
+            report_loss(status, self.last_entry.number);
         }
     }
 
@@ -400,8 +416,8 @@ async fn first_id_from(driver: &impl JournalDriver, number: u64) -> Option<Entry
     Some(header.id)
 }
 
-fn report_loss(inbox: &Inbox, last_lost_entry: u64) {
-    inbox.rollbacks.fetch_add(1, Ordering::Relaxed);
+fn report_loss(status: &WriterStatus, last_lost_entry: u64) {
+    status.rollbacks.fetch_add(1, Ordering::Relaxed);
     tracing::error!(
         last_lost_entry,
         "the database has lost entries that it had committed, for example in a failover to a stale replica; recent \

@@ -3,16 +3,17 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use super::driver::JournalDriver;
-use super::entry::BackupOrigin;
-use super::inbox::WriterRequest;
-use super::offload::offload;
-use super::writer::{JournalWriter, Stop, partition_name};
+use super::Active;
+use crate::store::journal::driver::JournalDriver;
+use crate::store::journal::entry::BackupOrigin;
+use crate::store::journal::inbox::WriterRequest;
+use crate::store::journal::offload::offload;
+use crate::store::journal::writer::Stop;
 
 /// The pause between heartbeats while a backup is encoded. It is short because it counts toward the failover timeout.
 const BACKUP_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
 
-impl<D: JournalDriver> JournalWriter<D> {
+impl<D: JournalDriver> Active<D> {
     /// Answers backup requests. Call this between two entries.
     pub(super) async fn send_backups(&mut self, backups: Vec<WriterRequest>) -> Result<(), Stop> {
         for request in backups {
@@ -35,18 +36,22 @@ impl<D: JournalDriver> JournalWriter<D> {
     async fn encode_backup(&mut self) -> Result<Option<Vec<u8>>, Stop> {
         let header = self.newest.clone();
         let origin = BackupOrigin {
-            partition: partition_name(self.partition.as_ref()).to_owned(),
-            assignment: self.partition.as_ref().map(|partition| partition.known().encode()),
+            partition: self.writer.partition_name().to_owned(),
+            assignment: self
+                .writer
+                .partition
+                .as_ref()
+                .map(|partition| partition.known().encode()),
         };
         let snapshot = self.live.snapshot();
         let encode = move || header.encode_backup(origin, &snapshot.encode());
-        let mut encoding = pin!(offload(self.has_thread, encode));
+        let mut encoding = pin!(offload(self.writer.options.has_thread, encode));
 
         loop {
             tokio::select! {
                 biased;
                 backup = &mut encoding => return Ok(backup),
-                () = self.clock.sleep(BACKUP_HEARTBEAT_DELAY) => {}
+                () = self.writer.clock.sleep(BACKUP_HEARTBEAT_DELAY) => {}
             }
             self.write_heartbeat().await?;
         }
