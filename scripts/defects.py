@@ -77,7 +77,7 @@ DEFECTS = [
     ("lease-needs-stream", "a lock with LEASE outlives its stream", RULES + "rules/disconnect.rs",
      "(OnDisconnect::Lease, Some(_)) => Time::NEVER,", "(OnDisconnect::Lease, Some(_)) => now,", CORE),
     ("default-needs-stream", "by default, a lock outlives its stream by one lease", RULES + "rules/disconnect.rs",
-     "hold.lease_end.max(now.after(self.ttl))", "hold.lease_end", [*CORE, "promises::"]),
+     "hold.lease_end.max(now.after(self.ttl.max(hold.longest_lease)))", "hold.lease_end", [*CORE, "promises::"]),
     ("stream-renews", "with client_renews, an open stream keeps no lock", RULES + "rules/hold_end.rs",
      "self.options.kept_by == KeptBy::StreamAndGrace", "KeptBy::default() == KeptBy::StreamAndGrace", CORE),
     ("kill-unlocks", "the lock of a dead client ends as a loss", RULES + "rules/end.rs",

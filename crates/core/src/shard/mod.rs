@@ -100,9 +100,10 @@
 //! - **T10** If failover is impossible, a renewal does not wait for pending commits, provided that it changes no record
 //!   and that a recovery from the committed record would give the hold at least the same lease.
 //! - **T11** With the *default* policy, a hold lasts until one TTL after its client's last sign of life: a renewal, or a
-//!   stream that keeps the hold alive (T6). It ends with its stream only if no client can have received the grant. A
-//!   waiter leaves the queue with its stream, or earlier if its call's deadline is near, so that it is not granted just
-//!   as it gives up. The policy is stored as `RELEASE`, which a recovery keeps for a lease (T4), and each retry reapplies it.
+//!   stream that keeps the hold alive (T6). After such a stream, that is the longest TTL that the hold has had. It ends
+//!   with its stream only if no client can have received the grant. A waiter leaves the queue with its stream, or earlier
+//!   if its call's deadline is near, so that it is not granted just as it gives up. The policy is stored as `RELEASE`,
+//!   which a recovery keeps for a lease (T4), and each retry reapplies it.
 //!
 //! ## Request identity and reentrancy
 //!

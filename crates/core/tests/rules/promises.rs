@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply, UnlockReply};
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
-use ticketlock_core::record::TicketRecord;
+use ticketlock_core::record::{ClaimRecord, TicketRecord};
 use ticketlock_core::types::{
     DetachCause, KeptBy, LockSpec, LostReason, OnDisconnect, RequestId, StreamId, StreamKind, Time, Token,
 };
@@ -87,6 +87,8 @@ struct Attachment {
     outlives_stream: bool,
     /// The token of the latest grant on this stream.
     token: Option<Token>,
+    /// The TTL in that grant.
+    granted_ttl: Duration,
     /// The end of `max_hold`, according to that grant.
     max_hold_end: Time,
 }
@@ -178,6 +180,7 @@ impl Ledger {
             kept_by: request.options.kept_by,
             outlives_stream: request.options.outlives_stream,
             token: None,
+            granted_ttl: Duration::ZERO,
             max_hold_end: Time::NEVER,
         };
         if !attachment.promises_lease() {
@@ -218,10 +221,14 @@ impl Ledger {
     fn note_last_sign_of_life(&mut self, attachment: &Attachment) {
         let Some(token) = attachment.token else { return };
         let is_held = |ticket: &&TicketRecord| ticket.hold.as_ref().is_some_and(|hold| hold.token == token);
+        // The stream of a claim that was unlocked promises nothing, although other claims may keep the hold.
+        let is_own = |claim: &ClaimRecord| claim.spec.request_id == attachment.claim.request_id;
         if let Some(ticket) = self.harness.records.tickets.iter().find(is_held)
+            && ticket.claims.iter().any(is_own)
             && attachment.is_sign_of_life()
         {
-            let length = ticket.ttl.min(attachment.max_hold_end.since(self.harness.now));
+            let ttl = ticket.ttl.max(attachment.granted_ttl);
+            let length = ttl.min(attachment.max_hold_end.since(self.harness.now));
             self.promise(token, self.harness.now.after(length), Some(attachment.claim.clone()));
         }
     }
@@ -239,6 +246,7 @@ impl Ledger {
                 continue;
             };
             attachment.token = Some(granted.token);
+            attachment.granted_ttl = granted.ttl;
             attachment.max_hold_end = granted.max_hold_left.map_or(Time::NEVER, |left| report.now.after(left));
 
             let needs_ack = attachment.kind == StreamKind::Session && report.withdrawn_in(granted.ticket).is_some();

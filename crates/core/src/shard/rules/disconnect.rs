@@ -94,7 +94,8 @@ impl Ticket {
                 } else if hold.ack.is_pending() {
                     promised_end(hold)
                 } else if claim.is_kept_by_stream() {
-                    hold.lease_end.max(now.after(self.ttl))
+                    // The client may rely on the TTL in its grant, even if another claim or a renewal has shortened it.
+                    hold.lease_end.max(now.after(self.ttl.max(hold.longest_lease)))
                 } else {
                     hold.lease_end
                 }

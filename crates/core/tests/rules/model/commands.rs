@@ -468,7 +468,9 @@ impl Model {
         });
         claim.kept_until = Some(match (claim.on_disconnect, &ticket.hold) {
             (_, Some(_)) if claim.has_default_policy && session => promised_end,
-            (_, Some(hold)) if claim.has_default_policy => hold.lease_end.max(now.after(ticket.ttl)),
+            (_, Some(hold)) if claim.has_default_policy => {
+                hold.lease_end.max(now.after(ticket.ttl.max(ticket.longest_lease)))
+            }
             (OnDisconnect::Grace(grace), Some(_)) => promised_end.max(now.after(grace)),
             (OnDisconnect::Grace(grace), None) => now.after(grace),
             (OnDisconnect::Release, Some(_)) if cause == DetachCause::Unreachable => promised_end,
