@@ -18,6 +18,7 @@ TOKEN_UNLOCKS = [*CORE, "token_unlocks::"]
 SERVICE = ["-p", "ticketlock", "-p", "ticketlock-features", "--lib", "--test", "service_faults"]
 STORE = ["--workspace", "--test", "stores", "contract::"]
 JOURNAL = ["--workspace", "--test", "stores", "journal::"]
+WARM_STANDBY = [*JOURNAL[:-1], "warm_standby::"]
 ROLLBACKS = [*JOURNAL[:-1], "rollbacks::"]
 BACKGROUND_SYNC = ["--workspace", "--test", "cli", "background_sync::"]
 CLIENT = ["-p", "ticketlock-client", "--lib"]
@@ -174,6 +175,14 @@ DEFECTS = [
      "self.appended_at.after(FAILOVER_TIMEOUT)", "self.appended_at.after(FAILOVER_TIMEOUT * 4)", JOURNAL),
     ("take-over-early", "a standby waits for two seconds of silence", "src/store/journal/roles/standby/decision.rs",
      "situation.silent_for < idle_timeout", "situation.silent_for < idle_timeout / 8", JOURNAL),
+    ("histories-spliced", "a standby never applies new entries on top of lost ones", "src/store/journal/replay.rs",
+     "next.id.writer == last.writer || last.number == 0", "next.id.writer == last.writer || last.number < u64::MAX", WARM_STANDBY),
+    ("lost-entries-served", "a standby only serves a copy that ends at the entry it followed", "src/store/journal/replay.rs",
+     "if *last == target.id =>", "if last.number >= target.id.number =>", WARM_STANDBY),
+    ("low-lowered", "a standby reloads if a rollback needs entries before its copy", "src/store/journal/replay.rs",
+     "live.low() <= target.low;", "live.low() <= target.id.number;", WARM_STANDBY),
+    ("low-stale", "a cold start can follow a warm takeover", "src/store/journal/replay.rs",
+     "live.forget_entries_below(target.low);", "live.forget_entries_below(0);", WARM_STANDBY),
     ("marks-not-raised", "tokens grow although entries are lost", "src/store/journal/counters.rs",
      "Some(_) => mark + SECOND,", "Some(_) => mark,", JOURNAL),
     ("dead-client-kept", "restarts do not extend the lease of a dead client", RULES + "rules/recover.rs",

@@ -97,8 +97,8 @@ pub mod store {
 
     pub mod journal {
         pub use crate::store::journal::{
-            Backup, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalOptions,
-            JournalStore, Journals, Partition, StoreIdentity, first_entry, fuzz_record, restored_entry,
+            Backup, CompareWithColdLoad, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver,
+            JournalOptions, JournalStore, Journals, Partition, StoreIdentity, first_entry, fuzz_record, restored_entry,
         };
     }
 

@@ -1,6 +1,7 @@
 //! An in-memory copy of one shard's current records.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -329,6 +330,31 @@ impl<Tag: Default> ShardRecords<Tag> {
             numbered: self.numbered().cloned().collect(),
             periods: Vec::new(),
         }
+    }
+}
+
+impl<Tag: Default + Debug> ShardRecords<Tag> {
+    /// Describes the first difference from `cold`, which has applied only the latest of the same changes. The records and
+    /// their tags must be equal, whereas this history may reach further back.
+    pub(super) fn compare_with(&self, cold: &Self) -> Result<(), String> {
+        for key in self.keys().chain(cold.keys()) {
+            let own = format!("{:?}", self.get(&key));
+            let expected = format!("{:?}", cold.get(&key));
+            if own != expected {
+                return Err(format!("{key:?} is {own:.500} instead of {expected:.500}"));
+            }
+        }
+
+        // A full history may have evicted any ticket up to its gap.
+        let is_full = self.past.len() >= PAST_TICKETS_MAX;
+        let is_evicted = |ended: &PastTicket| is_full && Some(ended.unix_seconds) <= self.history_gap;
+        let mut own = self.past.iter();
+        for ended in cold.past.iter().filter(|ended| !is_evicted(ended)) {
+            if !own.any(|found| found == ended) {
+                return Err(format!("the history lacks {:?}", ended.ticket));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -123,7 +123,8 @@ fn finish_load(verify: Child) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Under load, the active server is killed and paused several times. The load must not observe a violated guarantee.
+/// Under load, the active server is killed and paused several times. The load must not observe a violated guarantee, and
+/// a cold start afterwards must find the manual hold from before each takeover.
 fn check_take_overs(kind: DatabaseKind) {
     let database = Database::start(kind, None);
     let mut pair = ServerPair::start(&database);
@@ -134,6 +135,8 @@ fn check_take_overs(kind: DatabaseKind) {
     pair.server(pair.active()).wait_for_grants(100);
     for number in 0..count * 2 {
         let active = pair.active();
+        let hold = pair.run(&["hold", &format!("kept/{number}"), "--for", "1h", "--reason", "test"]);
+        assert!(hold.status.success(), "{hold:?}");
         let is_killed = number % 2 == 0;
         let signal = if is_killed { Signal::KILL } else { Signal::STOP };
         kill_process(pair.pid(active), signal).expect("the process runs");
@@ -149,6 +152,17 @@ fn check_take_overs(kind: DatabaseKind) {
     }
     finish_load(verify);
     assert!(longest < TAKE_OVER_MAX, "{longest:?}");
+
+    for index in [0, 1] {
+        kill_process(pair.pid(index), Signal::KILL).expect("the process runs");
+    }
+    pair.restart(0);
+    pair.wait_until_served();
+    for number in 0..count * 2 {
+        let output = pair.run(&["lock", &format!("kept/{number}"), "--no-wait", "true"]);
+        let names_hold = String::from_utf8_lossy(&output.stderr).contains("by hand");
+        assert!(output.status.code() == Some(75) && names_hold, "{output:?}");
+    }
 }
 
 #[test]

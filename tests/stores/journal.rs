@@ -4,6 +4,7 @@
 
 mod commit_delay;
 mod rollbacks;
+mod warm_standby;
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -37,6 +38,13 @@ enum AppendFault {
     Hanging,
 }
 
+/// The result of a read of entries.
+enum ReadFault {
+    None,
+    Failed,
+    Hanging,
+}
+
 #[derive(Default)]
 struct JournalState {
     entries: Vec<(EntryId, Vec<u8>)>,
@@ -52,6 +60,12 @@ struct JournalState {
     sync_time: Duration,
     /// Reads of the newest entry return the one with this index instead.
     outdated: Option<usize>,
+    /// The first entry number of each read so far.
+    reads: Vec<u64>,
+    /// The maximum number of entries that a read returns.
+    page_entries: Option<usize>,
+    /// The results of the next reads.
+    read_faults: VecDeque<ReadFault>,
 }
 
 /// A journal in memory, which several servers can use.
@@ -157,11 +171,19 @@ impl JournalDriver for TestJournal {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
+        self.state().reads.push(from);
+        let fault = self.state().read_faults.pop_front();
+        match fault {
+            Some(ReadFault::Failed) => return Err(DriverError::Unknown("the connection was lost".to_owned())),
+            Some(ReadFault::Hanging) => std::future::pending().await,
+            Some(ReadFault::None) | None => {}
+        }
         let read_time = self.state().read_time;
         sleep(read_time).await;
         let state = self.state();
         let entries = state.entries.iter().filter(|(id, _)| id.number >= from);
-        Ok(entries.map(|(_, entry)| entry.clone()).collect())
+        let page = entries.take(state.page_entries.unwrap_or(usize::MAX));
+        Ok(page.map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn trim(&self, low: u64, _because: EntryId) {

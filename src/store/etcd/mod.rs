@@ -353,30 +353,29 @@ impl EtcdDriver {
 
     /// Returns up to [`READ_COUNT`] entries, starting at entry number `from`.
     ///
-    /// A failover reads hundreds of pages, and each linearizable read would wait for a slow leader. Entries never
-    /// change, so any member that has applied this driver's latest entry can serve the earlier ones from local state.
+    /// A standby reads thousands of pages, and each linearizable read would involve the leader. Committed entries never
+    /// change, so any member that has them can serve them from local state.
     async fn read_page(&self, from: u64) -> Result<Vec<KeyValue>, DriverError> {
-        let start = self.key_prefix_of(KeyKind::Entry, from).into_bytes();
-        let end = self.key_prefix_of(KeyKind::Entry, u64::MAX).into_bytes();
+        let key_of = |number| self.key_prefix_of(KeyKind::Entry, number).into_bytes();
+        // etcd visits every key in a range, whatever the limit, so end the range with the page.
+        let page_keys = key_of(from)..key_of(from.saturating_add_signed(READ_COUNT));
 
-        let Appended { number, revision } = *self.appended.lock();
-        let next_page = from.saturating_add_signed(READ_COUNT);
-        if next_page <= number {
-            // etcd visits every key in a range, whatever the limit, so end the range with the page.
-            let page_end = self.key_prefix_of(KeyKind::Entry, next_page).into_bytes();
-            let read = |member: Client| {
-                let keys = start.clone()..page_end.clone();
-                async move { member.local_range(keys, READ_COUNT, revision).await }
-            };
-            let page = self.client()?.hedged(read).await;
-            // The page is empty if its entries have been trimmed. The read below then finds the next ones.
-            if let Some(page) = page.map_err(|error| driver_error(&error))?
-                && !page.is_empty()
-            {
-                return Ok(page);
-            }
+        let revision = self.appended.lock().revision;
+        let read = |member: Client| {
+            let keys = page_keys.clone();
+            async move { member.local_range(keys, READ_COUNT, revision).await }
+        };
+        let local = self.client()?.hedged(read).await;
+        let mut page = local.map_err(|error| driver_error(&error))?.unwrap_or_default();
+        if page.is_empty() {
+            // The member may be lagging.
+            page = self.range(page_keys.start, page_keys.end, READ_COUNT).await?;
         }
-        self.range(start, end, READ_COUNT).await
+        if page.is_empty() {
+            // The entries may have been trimmed, so find the next ones.
+            page = self.range(key_of(from), key_of(u64::MAX), READ_COUNT).await?;
+        }
+        Ok(page)
     }
 
     /// Appends an entry. `DriverError::Full` means that the entry was not written.

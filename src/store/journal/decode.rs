@@ -8,7 +8,7 @@ use std::time::Duration;
 use ticketlock_core::record::Change;
 
 use super::driver::DriverError;
-use super::entry::{EntryHeader, WriterState, verify_checksum};
+use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
 use super::job_list::JobList;
 use super::record_format::{StartTimes, Unreadable, decode_change};
 
@@ -36,21 +36,27 @@ pub(super) enum EntryPart {
 }
 
 /// Passes the parts of all entries in `page` to `emit`, up to the first error. The entries must be numbered
-/// consecutively, starting at `first`.
-pub(super) fn decode_page(first: u64, page: &[Vec<u8>], mut emit: impl FnMut(EntryPart)) -> Result<(), DriverError> {
+/// consecutively, starting at `first`. Returns the ID of the last one.
+pub(super) fn decode_page(
+    first: u64,
+    page: &[Vec<u8>],
+    mut emit: impl FnMut(EntryPart),
+) -> Result<EntryId, DriverError> {
+    let mut last = EntryId::default();
     for (number, entry) in (first..).zip(page) {
-        let found = decode_entry(entry, &mut emit).map_err(|error| error.in_entry(number))?;
+        last = decode_entry(entry, &mut emit).map_err(|error| error.in_entry(number))?;
+        let found = last.number;
         if found != number {
             return Err(DriverError::Damaged(format!(
                 "journal entry {number} is missing; the next one is {found}"
             )));
         }
     }
-    Ok(())
+    Ok(last)
 }
 
-/// Passes the parts of `entry` to `emit`, up to the first error. Returns the entry's number.
-pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Result<u64, Unreadable> {
+/// Passes the parts of `entry` to `emit`, up to the first error. Returns the entry's ID.
+pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Result<EntryId, Unreadable> {
     let (header, state, mut changes) = EntryHeader::decode_with_state(verify_checksum(entry)?)?;
     let number = header.id.number;
     emit(EntryPart::Start {
@@ -78,5 +84,5 @@ pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Res
     }
 
     emit(EntryPart::End { bytes: entry.len() });
-    Ok(number)
+    Ok(header.id)
 }

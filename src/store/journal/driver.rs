@@ -73,7 +73,7 @@ pub trait JournalDriver: Send + Sync + 'static {
     fn finish(&self) {}
 
     /// Returns a page of entries in order, starting at entry number `from`. The page must not be empty if such entries
-    /// exist.
+    /// exist, and must come from one snapshot of the journal. A standby polls while this call is running.
     fn read(&self, from: u64) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send;
 
     /// Deletes the entries numbered below `low`. `because` is the entry that made them obsolete; if it does not exist,
@@ -115,6 +115,21 @@ pub trait JournalDriver: Send + Sync + 'static {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+
+    /// Lets a simulated journal check the records that a takeover has loaded up to the entry `newest`. `is_warm` is true
+    /// if the standby had read some of them in advance.
+    fn check_loaded(&self, _newest: &EntryHeader, _is_warm: bool, _compare: CompareWithColdLoad<'_>) {}
+}
+
+/// Replays the given entries, from the journal's `low` on, and describes how the result differs from a takeover's.
+pub type CompareWithColdLoad<'a> = &'a dyn Fn(&[Vec<u8>]) -> Result<(), String>;
+
+/// Returns the ID of entry `number`, or of a later entry if it has been trimmed. Returns `None` if there is neither.
+pub(super) async fn first_id_from(driver: &impl JournalDriver, number: u64) -> Result<Option<EntryId>, DriverError> {
+    let entries = driver.read(number).await?;
+    let Some(entry) = entries.first() else { return Ok(None) };
+    let (header, _) = EntryHeader::decode(entry).map_err(|error| error.in_entry(number))?;
+    Ok(Some(header.id))
 }
 
 /// An error from a [`JournalDriver`].

@@ -38,7 +38,7 @@ pub(super) struct Location {
 }
 
 /// The records written by one entry. Later entries may have superseded some of them.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct EntryContent {
     number: u64,
     bytes: u64,
@@ -64,6 +64,8 @@ pub(super) struct LiveRecords {
     history_start: Option<u64>,
     /// The latest `pause_end` in the headers of the loaded entries.
     pause_end: Option<Duration>,
+    /// The number of the entry that has set `pause_end`.
+    pause_entry: u64,
     /// True if a restore is the only reason for `pause_end`.
     pub(super) is_restore_pause: bool,
     /// The shard and ticket of each grant since the last committed entry. No client knows about these grants yet.
@@ -89,6 +91,7 @@ impl LiveRecords {
             active_time: 0,
             history_start: None,
             pause_end: None,
+            pause_entry: 0,
             is_restore_pause: false,
             uncommitted_grants: Vec::new(),
             jobs: JobList::default(),
@@ -117,6 +120,7 @@ impl LiveRecords {
                 }
                 if state.pause_end.is_some() {
                     self.pause_end = state.pause_end;
+                    self.pause_entry = number;
                     self.is_restore_pause = state.is_restore_pause;
                 }
                 self.start_entry(number, unix_seconds, active_time);
@@ -136,6 +140,49 @@ impl LiveRecords {
             EntryPart::Jobs(jobs) => self.jobs = jobs,
             EntryPart::End { bytes } => self.finish_entry(bytes),
         }
+    }
+
+    /// Forgets the entries below `low`, as if the replay had started there. Their writer has copied all live records into
+    /// later entries, and may have deleted them. If this server's headers named them, the journal could not be loaded.
+    pub(super) fn forget_entries_below(&mut self, low: u64) {
+        while let Some(oldest) = self.entries.front()
+            && oldest.number < low
+        {
+            self.journal_bytes -= oldest.bytes;
+            self.entries.pop_front();
+        }
+        if self.pause_entry < low {
+            self.pause_end = None;
+            self.is_restore_pause = false;
+        }
+        if self.jobs.entry < low {
+            self.jobs = JobList::default();
+        }
+    }
+
+    /// Describes the first difference from `cold`, which has replayed only the entries from its `low` on.
+    pub(super) fn compare_with(&self, cold: &Self) -> Result<(), String> {
+        let summary = |live: &Self| {
+            let sizes = (live.journal_bytes, live.live_bytes);
+            let times = (live.unix_seconds, live.active_time);
+            let pause = (live.pause_end, live.is_restore_pause);
+            format!(
+                "low {}, sizes {sizes:?}, times {times:?}, pause {pause:?}, {:?}",
+                live.low(),
+                live.jobs
+            )
+        };
+        for (shard, (own, cold)) in self.shards.iter().zip(cold.shards.iter()).enumerate() {
+            own.compare_with(cold)
+                .map_err(|difference| format!("shard {shard}: {difference}"))?;
+        }
+        if summary(self) != summary(cold) {
+            return Err(format!("{} instead of {}", summary(self), summary(cold)));
+        }
+        if self.entries != cold.entries {
+            return Err("the compaction order differs".to_owned());
+        }
+        Ok(())
     }
 
     /// Starts a new entry, to which subsequent changes belong.
@@ -429,128 +476,4 @@ fn take_message<'a>(encoded: &mut &'a [u8]) -> &'a [u8] {
 }
 
 #[cfg(test)]
-mod tests {
-    use ticketlock_core::job::Run;
-    use ticketlock_core::record::{ClaimRecord, HolderState, TicketEnd};
-    use ticketlock_core::sharding::ShardCount;
-    use ticketlock_core::types::LockSpec;
-
-    use super::super::decode::decode_entry;
-    use super::super::entry::StoreIdentity;
-    use super::*;
-
-    fn put(ticket: u64) -> Change {
-        let mut spec = LockSpec::exclusive("k".repeat(100_000), "ann");
-        let ttl = Duration::from_secs(30);
-        spec.wait_timeout = Some(ttl);
-        let spec = Arc::new(spec);
-
-        Change::PutTicket(Box::new(TicketRecord {
-            ticket: TicketId(ticket),
-            order: ticket,
-            spec: Arc::clone(&spec),
-            ttl,
-            claims: [ClaimRecord {
-                spec,
-                attach_number: 0,
-                ttl,
-                holder_state: HolderState::Unstated,
-            }]
-            .into(),
-            hold: None,
-            seen_in: ActivePeriod::default(),
-            job: Some(Arc::default()),
-            promotion: None,
-        }))
-    }
-
-    fn one_shard() -> Option<EntryHeader> {
-        Some(EntryHeader::first(StoreIdentity {
-            store_id: [0; 16],
-            shards: ShardCount::new(1)?,
-            base: 0,
-        }))
-    }
-
-    /// Goal: the heartbeats during a backup do not copy the records, even if compaction is due.
-    #[test]
-    fn compaction_waits_for_a_snapshot() -> Result<(), Box<dyn std::error::Error>> {
-        let mut live = LiveRecords::new(&one_shard().ok_or("invalid number of shards")?);
-        for number in 0..20 {
-            let mut changes = Vec::new();
-            let change = put(if number == 0 { 1 } else { 2 });
-            live.start_entry(number, 0, Duration::ZERO);
-            live.add(0, EncodedChanges::new(0, vec![change]), &mut changes);
-            live.finish_entry(changes.len());
-        }
-
-        let snapshot = live.snapshot();
-        live.start_entry(20, 0, Duration::ZERO);
-        live.compact(&mut Vec::new());
-        assert!(Arc::ptr_eq(&live.shards, &snapshot.shards), "the records were copied");
-
-        snapshot.encode();
-        let mut rewritten = Vec::new();
-        live.compact(&mut rewritten);
-        assert!(!rewritten.is_empty());
-        Ok(())
-    }
-
-    /// Goal: wait start times, jobs, runs and monitored jobs survive the deletion of the entry that first recorded
-    /// them, whether the ticket is rewritten by a change or by compaction.
-    #[test]
-    fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
-        let mut header = one_shard().ok_or("invalid number of shards")?;
-        let mut live = LiveRecords::new(&header);
-        let mut journal = Vec::new();
-
-        let mut run = Run::new(
-            Arc::new(LockSpec::exclusive("k", "bob")),
-            Arc::default(),
-            TicketEnd::default(),
-        );
-        run.number = 5;
-        run.unix_seconds = 6;
-        run.follows_gap = true;
-        let run = Arc::new(run);
-
-        for number in 0..=40 {
-            header.active_time = Duration::from_secs(2 * number);
-            header.id.number = number;
-            header.unix_seconds = 1_000 + number;
-            live.start_entry(number, header.unix_seconds, header.active_time);
-            let mut commit = vec![put(if number == 0 { 1 } else { 2 })];
-            if number == 0 {
-                commit.push(Change::PutNumbered(NumberedRecord::Run(Arc::clone(&run))));
-            }
-
-            let mut changes = Vec::new();
-            let mut entry = Vec::new();
-            if live.jobs.update(&[("job".to_owned(), header.unix_seconds)].into()) {
-                live.jobs.write(number, &mut changes);
-            }
-            live.add(0, EncodedChanges::new(0, commit), &mut changes);
-            live.compact(&mut changes);
-            header.encode(&changes, &mut entry);
-            live.finish_entry(entry.len());
-            journal.push(entry);
-        }
-        assert!(live.low() > 1, "the first entries are still needed");
-
-        let mut loaded = LiveRecords::new(&header);
-        for entry in journal.iter().skip(live.low() as usize) {
-            assert!(decode_entry(entry, |part| loaded.load(part)).is_ok());
-        }
-
-        let found = loaded.records(0).ok_or("no records")?;
-        let times = found
-            .tickets
-            .iter()
-            .map(|it| (it.record.ticket.0, it.age.as_secs(), it.spent.as_millis()));
-        assert_eq!(Vec::from_iter(times), [(1, 40, 79_999), (2, 39, 77_999)]);
-        assert!(found.tickets.iter().all(|it| it.record.job.is_some()));
-        assert_eq!(found.numbered, [NumberedRecord::Run(run)]);
-        assert_eq!(loaded.jobs.times.get("job"), Some(&1_000));
-        Ok(())
-    }
-}
+mod tests;

@@ -9,7 +9,7 @@
 //! | `roles::standby` | waiting for the active server to stop, and taking over |
 //! | `roles::active` | batching the changes of all shards into entries, which a [`JournalDriver`] persists |
 //! | `commit_delay` | deciding when to wait for a larger batch |
-//! | `replay` | rebuilding the records from the entries |
+//! | `replay` | rebuilding the records from the entries, at once or while they are written |
 //! | `live_records` | tracking which entries are still needed |
 //! | `offload` | keeping long computations off the writer's thread |
 //! | `entry`, `messages` | the entry format |
@@ -69,7 +69,7 @@ use status::WriterStatus;
 use writer::Writer;
 
 pub use backup::Backup;
-pub use driver::{DriverError, JournalDriver};
+pub use driver::{CompareWithColdLoad, DriverError, JournalDriver};
 pub use encode::fuzz_record;
 pub(in crate::store) use entry::UnsyncedMarker;
 pub(crate) use entry::backup_with_pause;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use ticketlock_core::record::{ActivePeriod, DelayRecord, HoldRecord, TicketRecord};
 use ticketlock_core::types::{OnDisconnect, Time, Token};
 
-use super::driver::JournalDriver;
+use super::driver::{JournalDriver, first_id_from};
 use super::entry::{DOUBT_ENDED, EntryHeader, EntryId};
 use super::live_records::LiveRecords;
 use super::status::WriterStatus;
@@ -23,7 +23,7 @@ use crate::sync::Ordering;
 use crate::system::clock::Clock;
 
 /// The grant pause if the lost leases are unknown, which assumes the default TTL. That is the case after a restore, and
-/// after a rollback that this server observed as a standby, because a standby reads only entry headers.
+/// after a rollback that this server observed as a standby, because a standby does not keep the lost records.
 pub(super) const UNKNOWN_LEASES_PAUSE: Duration = Duration::from_secs(30);
 /// Bound: how many holders of lost locks are logged, because the writer cannot append entries while it is logging.
 const LOGGED_HOLDERS_MAX: usize = 1_000;
@@ -98,7 +98,7 @@ impl RollbackDetector {
         // Another server has taken over. Entry numbers alone do not show whether it continued from our last entry or
         // from an earlier one, so read the entry with our last number.
         let mut found = None;
-        let read = async { found = first_id_from(driver, own.number).await };
+        let read = async { found = first_id_from(driver, own.number).await.ok().flatten() };
         self.clock
             .run_until(self.clock.now().after(FAILOVER_TIMEOUT), read)
             .await;
@@ -406,14 +406,6 @@ fn log_forgotten(mut forgotten: Vec<(&HoldId, &Promise)>) {
             "additional forgotten holders are not listed; they may still be at work for the logged duration"
         );
     }
-}
-
-/// Returns the ID of entry `number`, or of a later entry if it has been trimmed. Returns `None` if the read fails or
-/// finds nothing.
-async fn first_id_from(driver: &impl JournalDriver, number: u64) -> Option<EntryId> {
-    let entries = driver.read(number).await.ok()?;
-    let (header, _) = EntryHeader::decode(entries.first()?).ok()?;
-    Some(header.id)
 }
 
 fn report_loss(status: &WriterStatus, last_lost_entry: u64) {

@@ -9,6 +9,7 @@ mod durability;
 mod errors;
 mod tables;
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ pub async fn inspect(url: &str) -> Result<JournalContent, DriverError> {
         .batch_execute("begin isolation level repeatable read read only");
     snapshot.await.map_err(|error| driver_error(&error))?;
     // Route all following reads through this connection, so that they see the same snapshot.
-    *driver.reads.lock() = Some(Arc::new(connection));
+    driver.reads.lock().push_back(Arc::new(connection));
     JournalContent::read(&driver).await
 }
 
@@ -120,11 +121,12 @@ pub struct PostgresDriver {
     /// The connection for appends, with its prepared statement. It is reused only after a success, because a statement
     /// may still be running after an error.
     writes: Mutex<Option<(Connection, Statement)>>,
-    /// The connection for reads, durability checks and trims. Reads and checks put it back only after a success, for
-    /// the same reason as `writes`.
-    reads: Mutex<Option<Arc<Connection>>>,
+    /// The idle connections for reads, durability checks and trims. Reads and checks put theirs back only after a success,
+    /// for the same reason as `writes`. A standby has a second one once a poll has overlapped with reading a page. It
+    /// uses them in turn, so that neither fails unnoticed.
+    reads: Mutex<VecDeque<Arc<Connection>>>,
     /// Set when an append starts and cleared when its insert succeeds, so it stays set if the append fails or the
-    /// caller stops waiting. The next append or header read then drops the `reads` connection.
+    /// caller stops waiting. The next append or header read then drops the `reads` connections.
     is_append_unresolved: AtomicBool,
     durability: DurabilityCheck,
     /// Set by the durability check and never cleared, because an idle pool keeps using the same backend.
@@ -209,7 +211,7 @@ impl PostgresDriver {
         }
 
         let durability = durability.map_err(|error| driver_error(&error))?;
-        *self.reads.lock() = Some(connection);
+        self.reads.lock().push_back(connection);
         Ok(durability)
     }
 
@@ -252,7 +254,7 @@ impl PostgresDriver {
         let table = &self.table;
         let query = format!("select substring(data for {HEADER_BYTES_MAX}) from {table} order by number desc limit 1");
         let rows = connection.client.query_typed(&query, &[]).await.unwrap_or_default();
-        *self.reads.lock() = Some(connection);
+        self.reads.lock().push_back(connection);
 
         if let Some(row) = rows.first()
             && let Ok(entry) = row.try_get::<_, &[u8]>(0)
@@ -317,14 +319,15 @@ impl PostgresDriver {
         Ok(entry)
     }
 
-    /// Takes the cached read connection, or opens a new one. The caller must put it back in `reads` after a success.
+    /// Takes an idle read connection, or opens a new one. The caller must put it back in `reads` after a success.
     async fn reader(&self, timeout: Duration) -> Result<Arc<Connection>, DriverError> {
-        let open = self.reads.lock().take();
+        let open = self.reads.lock().pop_front();
         if let Some(connection) = open
             && connection.is_usable()
         {
             return Ok(connection);
         }
+        self.reads.lock().clear();
         let mut connection = self.database.connect(timeout).await?;
         connection.messages.close();
         Ok(Arc::new(connection))
@@ -340,6 +343,23 @@ impl PostgresDriver {
         timeout: Duration,
     ) -> Result<Vec<Vec<u8>>, DriverError> {
         let connection = self.reader(CONNECT_TIMEOUT).await?;
+        let result = self.query_on(&connection, column, source, from, timeout).await;
+        match result {
+            Ok(_) => self.reads.lock().push_back(connection),
+            // Another connection probably has the same problem.
+            Err(_) => self.reads.lock().clear(),
+        }
+        result
+    }
+
+    async fn query_on(
+        &self,
+        connection: &Connection,
+        column: &str,
+        source: &str,
+        from: u64,
+        timeout: Duration,
+    ) -> Result<Vec<Vec<u8>>, DriverError> {
         let unknown = |problem| DriverError::Unknown(format!("PostgreSQL at {}: {problem}", connection.host));
 
         let query = format!(
@@ -362,8 +382,6 @@ impl PostgresDriver {
         if is_read_only {
             return Err(unknown("database does not allow writes"));
         }
-
-        *self.reads.lock() = Some(connection);
         Ok(entries)
     }
 
@@ -422,7 +440,7 @@ impl JournalDriver for PostgresDriver {
         let was_unresolved = self.is_append_unresolved.swap(false, Ordering::Relaxed);
         if was_unresolved {
             // The last append may have failed because the primary changed, so reconnect.
-            *self.reads.lock() = None;
+            self.reads.lock().clear();
         }
         let entry = self.newest_entry().await?;
         let header = EntryHeader::decode_for(&self.database.partition, &entry)?;
@@ -438,11 +456,15 @@ impl JournalDriver for PostgresDriver {
         let was_unresolved = self.is_append_unresolved.swap(true, Ordering::Relaxed);
         if was_unresolved || was_lost {
             // The primary may have changed, so reconnect for reads too.
-            *self.reads.lock() = None;
+            self.reads.lock().clear();
         }
         let (mut connection, statement) = match open {
             Some(open) => open,
-            None => self.writer().await?,
+            None => {
+                // The active server does not poll, so it needs only one connection for reads.
+                self.reads.lock().truncate(1);
+                self.writer().await?
+            }
         };
 
         let number = i64::try_from(id.number).unwrap_or(i64::MAX);
@@ -492,7 +514,7 @@ impl JournalDriver for PostgresDriver {
             Ok(connection) => connection,
             Err(error) => return self.maintenance.record(MaintenanceTask::JournalTrim, Err(error)),
         };
-        *self.reads.lock() = Some(Arc::clone(&connection));
+        self.reads.lock().push_back(Arc::clone(&connection));
 
         let table = self.table.clone();
         let maintenance = self.maintenance.clone();

@@ -1,21 +1,34 @@
-//! The simulated journal of one or two servers. It outlives their processes, and can be slow, full or unreachable, or fail.
+//! The simulated journal of one or more servers. It outlives their processes. It can be slow, full or unreachable, fail, or
+//! lose entries. It compares the records of each takeover with a cold load (J10).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ticketlock::internals::store::journal::{
-    DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry,
+    CompareWithColdLoad, DriverError, EntryHeader, EntryId, JournalDriver, StoreIdentity, first_entry,
 };
 use ticketlock_verify::Random;
 
 use crate::later_release::add_unknown_fields;
+use crate::tally::{Event, count};
+
+/// The store ID, number and writer of an entry.
+type EntryKey = ([u8; 16], u64, [u8; 16]);
 
 /// The entries, and the current faults.
 #[derive(Debug, Default)]
 pub struct JournalState {
     entries: BTreeMap<u64, (EntryId, Vec<u8>)>,
+    /// Each entry that was ever written, with the ID of its predecessor.
+    archive: BTreeMap<EntryKey, (EntryId, Vec<u8>)>,
+    /// The last entry number that each standby has read.
+    read_up_to: BTreeMap<u32, u64>,
+    /// The servers whose polls and reads fail.
+    pub blind: BTreeSet<u32>,
+    /// The servers whose reads of entries hang, while their polls succeed.
+    pub stalled: BTreeSet<u32>,
     /// The number of entries until the power fails.
     pub entries_until_power_loss: Option<u64>,
     /// True if the next entry cannot be written.
@@ -60,6 +73,59 @@ impl JournalState {
         self.isolated.remove(&server);
     }
 
+    /// Returns the header of the newest entry.
+    #[must_use]
+    pub fn newest(&self) -> Option<EntryHeader> {
+        self.entries.last_key_value().map(|(_, (_, entry))| header_of(entry))
+    }
+
+    /// Returns to the state before the last `entries` were written, as a promoted replica does. That also undoes their
+    /// trims. Returns the number of the newest entry that is left.
+    pub fn roll_back(&mut self, entries: u64) -> u64 {
+        let Some(mut newest) = self.newest() else { return 0 };
+        for _ in 0..entries.min(newest.id.number) {
+            let (previous, _) = self.archived(newest.store, newest.id);
+            newest = header_of(&self.archived(newest.store, *previous).1);
+        }
+        self.entries = self.journal_at(&newest);
+        self.has_lost_entries = true;
+        for read in self.read_up_to.values_mut().filter(|read| **read > newest.id.number) {
+            *read = newest.id.number;
+            count(Event::LostAfterRead);
+        }
+        newest.id.number
+    }
+
+    /// Replaces the journal with a new one, although servers may be running.
+    pub fn restore(&mut self, first_entry: &[u8]) {
+        self.entries.clear();
+        self.read_up_to.clear();
+        self.insert(EntryId::default(), first_entry.to_vec(), EntryId::default());
+    }
+
+    fn insert(&mut self, id: EntryId, entry: Vec<u8>, after: EntryId) {
+        let key = (header_of(&entry).store.store_id, id.number, id.writer);
+        self.archive.insert(key, (after, entry.clone()));
+        self.entries.insert(id.number, (id, entry));
+    }
+
+    fn archived(&self, store: StoreIdentity, id: EntryId) -> &(EntryId, Vec<u8>) {
+        let found = self.archive.get(&(store.store_id, id.number, id.writer));
+        found.unwrap_or_else(|| unreachable!("{id:?} was never written"))
+    }
+
+    /// Returns the entries from `newest.low` to `newest`, even if they have been trimmed or lost since.
+    fn journal_at(&self, newest: &EntryHeader) -> BTreeMap<u64, (EntryId, Vec<u8>)> {
+        let mut entries = BTreeMap::new();
+        let mut id = newest.id;
+        for number in (newest.low..=newest.id.number).rev() {
+            let (previous, entry) = self.archived(newest.store, id);
+            entries.insert(number, (id, entry.clone()));
+            id = *previous;
+        }
+        entries
+    }
+
     /// Begins the next process. If the previous one has not stopped cleanly, either it was killed, or a power loss has removed entries
     /// that were not synced. A torn entry counts as removed, as its checksum is wrong.
     fn begin_process(&mut self, random: &Random) {
@@ -81,6 +147,13 @@ impl JournalState {
     fn newest_for(&self, server: u32) -> Option<&(EntryId, Vec<u8>)> {
         let last = self.isolated.get(&server).copied().unwrap_or(u64::MAX);
         self.entries.range(..=last).next_back().map(|(_, entry)| entry)
+    }
+}
+
+fn header_of(entry: &[u8]) -> EntryHeader {
+    match EntryHeader::decode(entry) {
+        Ok((header, _)) => header,
+        Err(error) => unreachable!("a server wrote an unreadable entry: {error:?}"),
     }
 }
 
@@ -111,6 +184,7 @@ impl SimJournal {
             random: Arc::new(random),
         };
         journal.state().begin_process(&journal.random);
+        journal.state().read_up_to.remove(&server);
         journal.create(&first_entry(identity, &[]));
         journal
     }
@@ -138,7 +212,7 @@ impl SimJournal {
         let mut state = self.state();
         let is_new = !state.exists();
         if is_new {
-            state.entries.insert(0, (EntryId::default(), first_entry.to_vec()));
+            state.insert(EntryId::default(), first_entry.to_vec(), EntryId::default());
         }
         is_new
     }
@@ -178,7 +252,7 @@ impl SimJournal {
                 self.power_off();
                 // The entry may be complete nevertheless.
                 if self.random.below(2) == 0 {
-                    state.entries.insert(id.number, (id, entry.to_vec()));
+                    state.insert(id, entry.to_vec(), after);
                 }
                 return self.check_power();
             }
@@ -195,9 +269,18 @@ impl SimJournal {
         } else {
             entry.to_vec()
         };
-        state.entries.insert(id.number, (id, entry));
+        state.insert(id, entry, after);
+        state.read_up_to.remove(&self.server);
         if std::mem::take(&mut state.lose_result) && self.is_shared {
             return Err(DriverError::Unknown("the simulated connection was lost".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn check_readable(&self) -> Result<(), DriverError> {
+        self.check_power()?;
+        if self.state().blind.contains(&self.server) {
+            return Err(DriverError::Unknown("the simulated database is unreachable".to_owned()));
         }
         Ok(())
     }
@@ -217,7 +300,7 @@ impl JournalDriver for SimJournal {
     }
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
-        self.check_power()?;
+        self.check_readable()?;
         let state = self.state();
         let newest = state
             .newest_for(self.server)
@@ -264,13 +347,49 @@ impl JournalDriver for SimJournal {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        self.check_power()?;
-        let state = self.state();
-        Ok(state
-            .entries
-            .range(from..)
-            .map(|(_, (_, entry))| entry.clone())
-            .collect())
+        let mut page_entries = usize::MAX;
+        if self.is_shared {
+            page_entries = 1 << self.random.below(10);
+            tokio::time::sleep(self.random.duration_below(Duration::from_millis(4))).await;
+        }
+        while self.state().stalled.contains(&self.server) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        self.check_readable()?;
+
+        let mut state = self.state();
+        let page = Vec::from_iter(
+            state
+                .entries
+                .range(from..)
+                .take(page_entries)
+                .map(|(_, entry)| entry.clone()),
+        );
+        if let (Some((first, _)), Some((last, _))) = (page.first(), page.last())
+            && let Some(earlier) = state.read_up_to.insert(self.server, last.number)
+            && first.number > earlier + 1
+        {
+            count(Event::TailOvertaken);
+        }
+        Ok(page.into_iter().map(|(_, entry)| entry).collect())
+    }
+
+    fn check_loaded(&self, newest: &EntryHeader, is_warm: bool, compare: CompareWithColdLoad<'_>) {
+        let journal = self.state().journal_at(newest);
+        let entries = Vec::from_iter(journal.into_values().map(|(_, entry)| entry));
+        assert_eq!(
+            compare(&entries),
+            Ok(()),
+            "a takeover after {:?} differs from a cold load",
+            newest.id
+        );
+        if self.is_shared {
+            count(if is_warm {
+                Event::WarmTakeover
+            } else {
+                Event::ColdTakeover
+            });
+        }
     }
 
     async fn trim(&self, low: u64, because: EntryId) {

@@ -9,7 +9,9 @@
 //! `ticketlock-history` checks what the clients observed. [`lock_objects`] checks that at most one client considers a lock
 //! as held, and [`stubs`] does the same for programs on generated stubs. A panic in any task makes the run fail.
 //!
-//! Every fourth seed runs [`partitions`] instead: moves, manual holds, and backups that are restored.
+//! Every fourth seed runs [`partitions`] instead: moves, manual holds, and backups that are restored. Every eighth runs
+//! `standbys`, whose journal is rolled back, forked, trimmed and restored. In all runs, the records of each takeover are
+//! compared with a cold load.
 //!
 //! Only [`net`], [`clock`] and [`journal`] are simulated. Everything else is production code.
 
@@ -22,7 +24,9 @@ pub mod net;
 pub mod partitions;
 mod report;
 mod run;
+mod standbys;
 pub mod stubs;
+pub mod tally;
 
 pub use report::Report;
 pub use run::run;

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use ticketlock_sim::Report;
+use ticketlock_sim::{Report, tally};
 
 /// Runs one simulation for each seed, and checks that the server keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -39,6 +39,7 @@ struct Totals {
     object_grants: AtomicU64,
     stub_grants: AtomicU64,
     failed_seeds: AtomicU64,
+    rare_events: [AtomicU64; tally::NAMES.len()],
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -76,6 +77,14 @@ fn main() -> anyhow::Result<ExitCode> {
             });
         }
     });
+    let rare_events = totals
+        .rare_events
+        .map(AtomicU64::into_inner)
+        .into_iter()
+        .zip(tally::NAMES);
+    let rare_events = Vec::from_iter(rare_events.map(|(count, name)| format!("{count} {name}")));
+    writeln!(std::io::stdout(), "{}", rare_events.join(", "))?;
+
     let [grants, events, faults, object_grants, stub_grants, failed_seeds] = [
         totals.grants,
         totals.events,
@@ -119,7 +128,7 @@ fn run_seed(seed: u64, twice: bool, totals: &Totals) -> anyhow::Result<()> {
         &totals.object_grants,
         &totals.stub_grants,
     ];
-    for (total, count) in all.into_iter().zip(counts) {
+    for (total, count) in all.into_iter().chain(&totals.rare_events).zip(counts) {
         total.fetch_add(count?, Ordering::Relaxed);
     }
     if twice {
@@ -162,9 +171,10 @@ fn run_in_this_process(seed: u64) -> anyhow::Result<ExitCode> {
         trace,
         ..
     } = ticketlock_sim::run(seed)?;
+    let rare_events = tally::take().map(|count| count.to_string()).join(" ");
     writeln!(
         std::io::stdout(),
-        "{grants} {events} {faults} {object_grants} {stub_grants}\n{trace}"
+        "{grants} {events} {faults} {object_grants} {stub_grants} {rare_events}\n{trace}"
     )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -72,6 +72,8 @@ pub fn run(seed: u64) -> anyhow::Result<Report> {
     record_panics();
     let report = if seed % 4 == 3 {
         crate::partitions::run(seed)
+    } else if matches!(seed % 16, 1 | 5) {
+        crate::standbys::run(seed)
     } else {
         run_one_store(seed)
     };

@@ -1,9 +1,10 @@
-//! Goal: a replay yields the same records, or the same error, with and without threads.
+//! Goal: a replay yields the same records, or the same error, with and without threads, and at once or in steps.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
+use futures_util::FutureExt as _;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{
@@ -15,7 +16,7 @@ use ticketlock_core::types::{LockSpec, Mode, Outcome, TicketId, Token};
 
 use super::*;
 use crate::store::journal::encode::EncodedChanges;
-use crate::store::journal::entry::{EntryId, StoreIdentity, WriterState, check_entry};
+use crate::store::journal::entry::{StoreIdentity, WriterState, check_entry};
 use crate::sync::block_on;
 
 const SEEDS: Range<u64> = 0..12;
@@ -187,9 +188,15 @@ fn random_journal(rng: &mut Rng) -> (Journal, LiveRecords) {
     (journal, live)
 }
 
+fn replay(journal: &Journal, may_use_threads: bool) -> Result<LiveRecords, DriverError> {
+    let mut replay = Replay::new(may_use_threads);
+    block_on(replay.catch_up(journal, &journal.newest))?;
+    replay.take_records()
+}
+
 /// Replays the journal with and without threads, asserts that the results are equal, and returns one of them.
 fn check(seed: u64, journal: &Journal) -> Result<LiveRecords, DriverError> {
-    let [plain, threaded] = [false, true].map(|threads| block_on(replay_journal(journal, &journal.newest, threads)));
+    let [plain, threaded] = [false, true].map(|threads| replay(journal, threads));
     assert_eq!(threaded.as_ref().err(), plain.as_ref().err(), "seed {seed}");
     // The debug output includes the private state, such as the compaction order.
     let is_same = format!("{threaded:?}") == format!("{plain:?}");
@@ -230,6 +237,30 @@ fn an_intact_journal_yields_the_records_of_its_writer() {
             let records = |live: &LiveRecords| format!("{:?}", live.records(shard));
             assert!(records(&loaded) == records(&written), "seed {seed}, shard {shard}");
         }
+    }
+}
+
+/// Goal: abandoning a call at any point, even while other threads apply a page, loses and repeats nothing.
+#[test]
+fn an_abandoned_replay_can_continue() {
+    for seed in SEEDS {
+        let (journal, _) = random_journal(&mut Rng::with_seed(seed));
+        let may_use_threads = true;
+        let mut replay = Replay::new(may_use_threads);
+        let caught_up = loop {
+            match replay.catch_up(&journal, &journal.newest).now_or_never() {
+                Some(result) => break result,
+                None => thread::yield_now(),
+            }
+        };
+
+        assert_ne!(caught_up.expect("an intact journal"), CaughtUp::Reloaded, "seed {seed}");
+        let live = replay.take_records().expect("it has caught up");
+        assert_eq!(
+            compare_with_cold_load(&live, &journal.newest, &journal.entries),
+            Ok(()),
+            "seed {seed}"
+        );
     }
 }
 

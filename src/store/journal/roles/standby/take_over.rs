@@ -49,24 +49,31 @@ impl<D: JournalDriver> Standby<D> {
             is_shutdown: false,
             ..before.clone()
         };
-        self.append_empty(&first, before.id).await?;
-        self.load(first, tail).await
+        let first_bytes = self.append_empty(&first, before.id).await?;
+        self.load(before, first, first_bytes, tail).await
     }
 
-    /// Registers this server as active in the partition assignment, if any, and loads the journal. Meanwhile, it keeps
-    /// appending empty entries to a shared journal, so that no other server takes over.
-    async fn load(&mut self, first: EntryHeader, tail: &mut Tail<D>) -> Result<Loaded, DriverError> {
+    /// Registers this server as active in the partition assignment, if any, and loads the journal up to `before`.
+    /// Meanwhile, it keeps appending empty entries after its `first` one to a shared journal, so that no other server
+    /// takes over.
+    async fn load(
+        &mut self,
+        before: &EntryHeader,
+        first: EntryHeader,
+        first_bytes: usize,
+        tail: &mut Tail<D>,
+    ) -> Result<Loaded, DriverError> {
         let partition = self.writer.partition.clone();
         let mut load = pin!(async {
             if let Some(partition) = partition {
                 let is_active = true;
                 partition.add_server(&first.address, is_active).await?;
             }
-            tail.load(&first).await
+            tail.load(before).await
         });
 
         let mut newest = first.clone();
-        let mut appended = Vec::new();
+        let mut appended = vec![(first.id.number, first_bytes)];
         let mut live = loop {
             tokio::select! {
                 biased;
