@@ -3747,6 +3747,12 @@ pub struct DrainResponse {
     /// another container, for example, the same number can mean a different process. Empty if unknown.
     #[prost(string, tag = "3")]
     pub pid_space: ::prost::alloc::string::String,
+    /// Whether another server has taken over.
+    #[prost(enumeration = "TakeoverState", tag = "4")]
+    pub takeover: i32,
+    /// Only when `takeover` is STARTED or COMPLETED: the address that the other server advertises.
+    #[prost(string, tag = "5")]
+    pub successor: ::prost::alloc::string::String,
 }
 /// Requests a backup of the store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3818,6 +3824,43 @@ pub struct CancelTicketResponse {
     /// The owner of the removed ticket.
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
+}
+/// How far another server had taken over when a drained server stopped waiting for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TakeoverState {
+    /// Unknown: this was not the active server of a shared store, it could not read the store, or a signal ended the wait.
+    Unspecified = 0,
+    /// No server is active.
+    NotStarted = 1,
+    /// Another server is loading the store, and does not serve requests yet.
+    Started = 2,
+    /// Another server is active.
+    Completed = 3,
+}
+impl TakeoverState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TAKEOVER_STATE_UNSPECIFIED",
+            Self::NotStarted => "TAKEOVER_STATE_NOT_STARTED",
+            Self::Started => "TAKEOVER_STATE_STARTED",
+            Self::Completed => "TAKEOVER_STATE_COMPLETED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TAKEOVER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TAKEOVER_STATE_NOT_STARTED" => Some(Self::NotStarted),
+            "TAKEOVER_STATE_STARTED" => Some(Self::Started),
+            "TAKEOVER_STATE_COMPLETED" => Some(Self::Completed),
+            _ => None,
+        }
+    }
 }
 /// The result of a ForceUnlock call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4023,7 +4066,8 @@ pub mod admin_service_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Shuts the server down gracefully, as SIGTERM does, and responds when it has closed its store. New requests fail with
-        /// DRAINING as soon as the shutdown begins.
+        /// DRAINING as soon as the shutdown begins. The active server of a shared store also waits up to 3 s for another server
+        /// to take over.
         pub async fn drain(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainRequest>,
@@ -4091,7 +4135,8 @@ pub mod admin_service_server {
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
         /// Shuts the server down gracefully, as SIGTERM does, and responds when it has closed its store. New requests fail with
-        /// DRAINING as soon as the shutdown begins.
+        /// DRAINING as soon as the shutdown begins. The active server of a shared store also waits up to 3 s for another server
+        /// to take over.
         async fn drain(
             &self,
             request: tonic::Request<super::DrainRequest>,

@@ -29,5 +29,10 @@ pub mod v1 {
     include!("../generated/ticketlock.v1.rs");
 }
 
+/// The request header that marks a `GetServerInfo` call as a search for the active server, on behalf of lock calls. A
+/// standby then treats it like a lock call: it delays the response during a takeover, and counts the client as
+/// rejected.
+pub const SEEKS_ACTIVE_HEADER: &str = "ticketlock-seeks-active";
+
 /// The descriptors of all `.proto` files and their imports, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/descriptors.bin");

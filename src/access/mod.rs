@@ -386,6 +386,15 @@ impl Caller {
         self.check_rules(permission.into(), prefix)
     }
 
+    /// True if the client may acquire at least one key.
+    pub(crate) fn may_acquire_any(&self) -> bool {
+        match self.current_rules() {
+            Ok(Some(CurrentRules { caller, rules })) => rules.prefixes(caller, Allowed::Acquire).next().is_some(),
+            Ok(None) => true,
+            Err(_) => false,
+        }
+    }
+
     /// Returns the prefixes of the keys that start with `prefix` and that the client may inspect. They can overlap.
     /// Fails like [`check`](Self::check) if there are none.
     pub(crate) fn inspectable_below(&self, prefix: &str) -> Result<Vec<String>, ApiError> {

@@ -95,7 +95,7 @@ pub enum AdminAccess {
 }
 
 /// Together with `KEEPALIVE_TIMEOUT`, this detects a dead client within 15 s.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(7);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(7);
 /// Must exceed 5 s with room for a busy host: outside a call, gRPC's C library only checks for pings every 5 s.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The API promises a keepalive message on a stream that has been idle for this long, or twice as long for a `Lock`

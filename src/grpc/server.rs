@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use ticketlock_core::control::POOL_TEXT_BYTES_MAX;
 use ticketlock_proto::v1::admin_service_server::AdminServiceServer;
 use ticketlock_proto::v1::console_service_server::ConsoleServiceServer;
@@ -29,7 +30,7 @@ use super::reload::Reloader;
 use super::serve_error::ServeError;
 use super::transport::Transport;
 use crate::access::{Access, digest};
-use crate::config::{AdminAccess, ServerConfig};
+use crate::config::{AdminAccess, KEEPALIVE_INTERVAL, ServerConfig};
 use crate::http_api;
 use crate::monitoring::HttpServer;
 use crate::service::{Clock, IdSource, Service};
@@ -176,7 +177,7 @@ impl Server {
         self,
         listener: Box<dyn Listen>,
         http: Vec<TcpListener>,
-        mut shutdown: BoxFuture<'static, ()>,
+        shutdown: BoxFuture<'static, ()>,
     ) -> Result<(), ServeError> {
         let config = self.service.config();
         let clock = self.service.clock();
@@ -249,9 +250,10 @@ impl Server {
         };
         let mut background_tasks =
             std::pin::pin!(self.run_background_tasks(&health, &connections, &admin_api.audit_log));
+        let mut signal = shutdown.map(|()| self.service.note_stop_signal()).fuse();
         tokio::select! {
             biased;
-            () = &mut shutdown => {}
+            () = &mut signal => {}
             () = self.service.drain_requested() => {}
             _ = &mut serving => return Ok(()),
             () = &mut background_tasks => {}
@@ -262,7 +264,7 @@ impl Server {
         tokio::select! {
             biased;
             () = &mut shutting_down => {}
-            _ = async { tokio::join!(&mut serving, &mut background_tasks) } => {}
+            _ = async { tokio::join!(&mut serving, &mut background_tasks, &mut signal) } => {}
         }
         self.telemetry.flush_log();
         tracing::info!("stopped");
@@ -435,6 +437,7 @@ impl Server {
         tokio::join!(
             health_checks,
             connections.close_silent(),
+            self.report_sessions(connections),
             reload_certificate,
             reload_access,
             report_access,
@@ -442,6 +445,26 @@ impl Server {
             self.follow_warnings(),
             self.maintain_statistics()
         );
+    }
+
+    /// Counts an idle session as a client for as long as its connection answers pings. Runs forever if the store is
+    /// shared.
+    ///
+    /// Counting a dead session until its keepalive timeout would delay a failover beyond what a default lease survives.
+    /// Unlike the holder of a `Lock` stream, a session's client tracks its leases itself.
+    async fn report_sessions(&self, connections: &Connections) {
+        // A live client stays silent for longer if the server pings less often than by default.
+        let excused = self
+            .service
+            .config()
+            .keepalive_interval
+            .saturating_sub(KEEPALIVE_INTERVAL);
+        while let Some(failover) = self.service.failover() {
+            if let Some(silence) = connections.session_silence() {
+                failover.note_served(silence.saturating_sub(excused));
+            }
+            self.service.clock().sleep(HEALTH_INTERVAL).await;
+        }
     }
 
     /// Raises a health warning while the audit log file is not writable. Runs forever if such a file is configured.

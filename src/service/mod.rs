@@ -55,7 +55,7 @@ use ticketlock_core::{Command, Shard as Rules};
 use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::status::ApiError;
-use crate::store::{Role, Store, StoreError};
+use crate::store::{Role, Store, StoreError, Successor};
 use crate::sync::{Notify, oneshot};
 
 pub use crate::system::clock::{Clock, unix_seconds};
@@ -143,6 +143,9 @@ impl Service {
         context.spawn(service.clone().follow_pause());
         if let Some(role) = context.store.info().role() {
             context.spawn(service.clone().follow_rollbacks(role));
+        }
+        if let Some(failover) = &context.failover {
+            context.spawn(service.clone().follow_takeovers(failover.watch_takeover_near()));
         }
         if context.store.info().partition().is_some() {
             context.spawn(service.clone().follow_definitions());
@@ -397,6 +400,24 @@ impl Service {
     pub async fn drain(&self) {
         self.drain_requested.notify_one();
         shutdown::until_closed(&self.shards).await;
+    }
+
+    /// Like [`Service::drain`], but if this is the active server of a shared store, also waits a few seconds for
+    /// another server to take over.
+    pub(crate) async fn drain_to_successor(&self) -> Successor {
+        let requested_at = self.clock().now();
+        let failover = self.failover().filter(|_| self.role() == Some(Role::Active));
+        let successor = failover.map(|failover| failover.watch_successor());
+        self.drain().await;
+        match successor {
+            Some(successor) => shutdown::wait_for_successor(&self.shards, successor, requested_at).await,
+            None => Successor::Unknown,
+        }
+    }
+
+    /// Keeps current and future drains from waiting for another server, because a signal has asked this one to stop.
+    pub(crate) fn note_stop_signal(&self) {
+        self.shards.context.is_signalled.send_replace(true);
     }
 
     /// Waits until [`Service::drain`] is called.

@@ -8,13 +8,19 @@ use ticketlock_core::types::Time;
 use super::shard::{Shards, StreamItem};
 use super::streams::Sessions;
 use crate::status::ApiError;
-use crate::sync::Ordering;
+use crate::store::Successor;
+use crate::sync::{Ordering, watch};
 
 /// One tenth of the shutdown timeout is reserved for the last commits and for closing the shards and the store.
 const RESERVED_TIME_DIVISOR: u32 = 10;
 /// How long in-flight calls get to finish if the store is persistent. Clients do not need time to unlock in that case,
 /// because the next server recovers their locks.
 const PERSISTENT_STREAMS_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long after its request a drain waits for another server to take over.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
+/// That wait takes at most a third of the shutdown timeout, because the server closes the caller's connection after half
+/// of it.
+const SUCCESSOR_TIME_DIVISOR: u32 = 3;
 
 /// Shuts the service down. If a shutdown is already in progress, waits for it to complete.
 pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Duration) {
@@ -22,6 +28,8 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     if context.draining.swap(true, Ordering::SeqCst) {
         return until_closed(shards).await;
     }
+
+    context.hold_may_end.notify_one();
 
     let now = context.clock.now();
     let keeps_tickets = context.store.info().is_persistent;
@@ -60,6 +68,24 @@ pub(super) async fn until_closed(shards: &Shards) {
     let mut closed = shards.context.closed.subscribe();
     // This cannot fail, because the shards own the sender.
     let _ = closed.wait_for(|closed| *closed).await;
+}
+
+/// Waits until another server is active, for a drain that was requested at `requested_at`. A signal ends the wait.
+pub(super) async fn wait_for_successor(
+    shards: &Shards,
+    mut successor: watch::Receiver<Successor>,
+    requested_at: Time,
+) -> Successor {
+    let context = &shards.context;
+    let timeout = SUCCESSOR_TIMEOUT.min(context.config.shutdown_timeout / SUCCESSOR_TIME_DIVISOR);
+    let mut is_signalled = context.is_signalled.subscribe();
+    tokio::select! {
+        biased;
+        _ = successor.wait_for(|found| matches!(found, Successor::Active(_))) => {}
+        _ = is_signalled.wait_for(|is_signalled| *is_signalled) => return Successor::Unknown,
+        () = context.clock.sleep_until(requested_at.after(timeout)) => {}
+    }
+    successor.borrow().clone()
 }
 
 async fn until_streams_have_ended(shards: &Shards) {

@@ -53,6 +53,7 @@ impl MemoryStore {
             unsynced_lease_max: None,
             lost_lease_max: None,
             role: None,
+            failover: None,
             partition: None,
             settings: Arc::default(),
         };

@@ -5,6 +5,7 @@
 
 mod credentials;
 pub mod etcd;
+mod failover;
 pub mod file;
 pub mod journal;
 pub(crate) mod login_backoff;
@@ -19,6 +20,8 @@ mod sizes;
 mod types;
 
 pub use credentials::SharedCredentials;
+pub use failover::Failover;
+pub(crate) use failover::{OpenStream, Successor};
 pub use journal::JournalStore;
 pub use logins::Logins;
 pub use memory::MemoryStore;

@@ -11,6 +11,7 @@ use ticketlock_core::record::{Change, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, TicketId, Token};
 use ticketlock_input::validity::Validity;
 
+use super::failover::Failover;
 use super::journal::Partition;
 use super::maintenance::MaintenanceTask;
 use super::settings::StoredSettings;
@@ -40,6 +41,8 @@ pub struct StoreInfo {
     /// Set if the store is shared between servers. Even a reply that changes nothing must then wait for a commit,
     /// because another server may already have taken over.
     pub role: Option<watch::Receiver<Role>>,
+    /// Set if the store is shared between servers.
+    pub failover: Option<Arc<Failover>>,
     /// Set if this server owns only part of the keyspace.
     pub partition: Option<Arc<Partition>>,
     pub settings: Arc<StoredSettings>,

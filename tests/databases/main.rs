@@ -3,9 +3,11 @@
 mod access;
 mod contract;
 mod credentials;
+mod drain;
 mod etcd;
 mod followers;
 mod partitions;
 mod postgres;
 mod standby;
 mod unknown_outcomes;
+mod unreachable;

@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 mod commit_delay;
+mod failover;
 mod rollbacks;
 mod warm_standby;
 

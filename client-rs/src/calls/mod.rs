@@ -27,7 +27,7 @@ use crate::client::state::ClientState;
 use crate::net::channel::Channel;
 use crate::types::explanation::Explanation;
 use crate::types::key_state::{Holder, LockInfo};
-use crate::types::{Drained, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult};
+use crate::types::{Drained, Outcome, PartitionScope, RenewResult, ServerInfo, Takeover, TokenCheck, UnlockResult};
 use crate::{Error, convert};
 
 /// How long a detach is retried after retryable errors, such as an outage. Same as the timeout of an unlock.
@@ -437,7 +437,15 @@ impl Client {
         self.run(|inner| async move {
             let mut admin = inner.admin_client().await?;
             let answer = admin.drain(request).await?.into_inner();
+            let server = answer.successor.clone();
+            let takeover = match answer.takeover() {
+                v1::TakeoverState::Unspecified => None,
+                v1::TakeoverState::NotStarted => Some(Takeover::NotStarted),
+                v1::TakeoverState::Started => Some(Takeover::Started { server }),
+                v1::TakeoverState::Completed => Some(Takeover::Completed { server }),
+            };
             Ok(Drained {
+                takeover,
                 kept: answer.kept,
                 pid: answer.pid,
                 pid_space: answer.pid_space,

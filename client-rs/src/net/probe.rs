@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use ticketlock_proto::{SEEKS_ACTIVE_HEADER, v1};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Status};
 
 use crate::error::Error;
 use crate::net::channel::Channel;
@@ -210,8 +211,16 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
     let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
     let channel = Channel::new(channel, transport);
 
+    let mut request = Request::new(v1::GetServerInfoRequest {});
+    // This client sends no lock calls to a standby, so only the header shows the standby that it is waiting. Operators
+    // omit it, because their health checks must not be delayed or cause a failover.
+    if !transport.accepts_standby && !transport.reads_as_operator {
+        let value = MetadataValue::from_static("true");
+        request.metadata_mut().insert(SEEKS_ACTIVE_HEADER, value);
+    }
+
     let mut service = LockServiceClient::new(channel.clone());
-    match service.get_server_info(v1::GetServerInfoRequest {}).await {
+    match service.get_server_info(request).await {
         Ok(info) => Ok(Answer {
             server,
             channel,

@@ -312,6 +312,7 @@ pub enum ForceUnlockResult {
 
 /// The result of shutting a server down with [`Client::drain`](crate::Client::drain).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Drained {
     /// True if the store preserves locks and queued requests for the next server. Otherwise they are gone.
     pub kept: bool,
@@ -322,6 +323,27 @@ pub struct Drained {
     /// Use `pid` only if your process shares both. On another machine, in another container or after a reboot, the same
     /// number can mean a different process.
     pub pid_space: String,
+    /// Whether another server took over within a few seconds. `None` if this was not the active server of a shared
+    /// store, or if it could not tell.
+    pub takeover: Option<Takeover>,
+}
+
+/// How far another server had taken over when a drained server stopped waiting for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Takeover {
+    /// No server is active.
+    NotStarted,
+    /// Another server is loading the store, and does not serve requests yet.
+    Started {
+        /// The address that this server advertises.
+        server: String,
+    },
+    /// Another server is active.
+    Completed {
+        /// The address that this server advertises.
+        server: String,
+    },
 }
 
 /// A server's identity, state and limits.

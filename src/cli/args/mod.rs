@@ -207,9 +207,15 @@ pub struct BackupArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The command returns when the server has exited: immediately with the file store, and within 10 s with the \
-                  memory store."
+                  memory store. The active server of a PostgreSQL or etcd store first waits up to 3 s for a standby to take \
+                  over, and the command reports whether one did."
 )]
 pub struct DrainArgs {
+    /// Exit with status 69 unless another server takes over.
+    ///
+    /// The server stops in either case. A standby, or a server with a file or memory store, is left running.
+    #[arg(long)]
+    pub switchover: bool,
     /// Reason to record in the audit log.
     #[arg(long, default_value = "")]
     pub reason: String,

@@ -11,14 +11,15 @@ use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::types::Token;
-use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
+use ticketlock_proto::{SEEKS_ACTIVE_HEADER, v1};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
+use super::standby_gate::StandbyGate;
 use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses, stream_limits};
 use crate::access::{Caller, Permission};
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
@@ -38,6 +39,7 @@ const GRANT_DELIVERY: Duration = Duration::from_millis(100);
 /// Implements the calls of `LockService`.
 pub struct LockApi {
     service: Service,
+    gate: StandbyGate,
     telemetry: Arc<Telemetry>,
     /// The admin socket's path, which `GetServerInfo` reports to local clients.
     admin_socket: Option<PathBuf>,
@@ -48,6 +50,7 @@ impl LockApi {
     #[must_use]
     pub fn new(service: Service, telemetry: Arc<Telemetry>, admin_socket: Option<PathBuf>) -> Self {
         Self {
+            gate: StandbyGate::new(service.clone()),
             service,
             telemetry,
             admin_socket,
@@ -428,10 +431,16 @@ impl LockService for LockApi {
     type SessionStream = SessionResponses;
 
     async fn lock(&self, request: Request<v1::LockRequest>) -> Result<Response<LockResponses>, Status> {
+        self.gate
+            .pass(request.extensions(), request.get_ref().encoded_len())
+            .await;
         self.respond(self.open_lock(request).await)
     }
 
     async fn try_lock(&self, request: Request<v1::TryLockRequest>) -> Result<Response<v1::TryLockResponse>, Status> {
+        self.gate
+            .pass(request.extensions(), request.get_ref().encoded_len())
+            .await;
         self.respond(self.acquire_now(request).await)
     }
 
@@ -439,18 +448,26 @@ impl LockService for LockApi {
         &self,
         request: Request<Streaming<v1::SessionRequest>>,
     ) -> Result<Response<SessionResponses>, Status> {
+        self.gate.pass(request.extensions(), 0).await;
         self.respond(self.open_session(request))
     }
 
     async fn unlock(&self, request: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {
+        self.gate
+            .pass(request.extensions(), request.get_ref().encoded_len())
+            .await;
         self.respond(self.release(request).await)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
+        self.gate
+            .pass(request.extensions(), request.get_ref().encoded_len())
+            .await;
         self.respond(self.renew_leases(request).await)
     }
 
     async fn get_lock(&self, request: Request<v1::GetLockRequest>) -> Result<Response<v1::GetLockResponse>, Status> {
+        self.service.note_client();
         self.respond(self.read_key(request).await)
     }
 
@@ -458,6 +475,7 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::CheckTokenRequest>,
     ) -> Result<Response<v1::CheckTokenResponse>, Status> {
+        self.service.note_client();
         self.respond(self.read_token_status(request).await)
     }
 
@@ -465,6 +483,7 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::ExplainWaitRequest>,
     ) -> Result<Response<v1::ExplainWaitResponse>, Status> {
+        self.service.note_client();
         self.respond(self.explain_key(request).await)
     }
 
@@ -472,6 +491,7 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::GetHistoryRequest>,
     ) -> Result<Response<v1::GetHistoryResponse>, Status> {
+        self.service.note_client();
         self.respond(self.read_history(request).await)
     }
 
@@ -479,10 +499,12 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::ListLocksRequest>,
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
+        self.service.note_client();
         self.respond(self.read_page(request).await)
     }
 
     async fn watch_locks(&self, request: Request<v1::WatchLocksRequest>) -> Result<Response<WatchResponses>, Status> {
+        self.service.note_client();
         self.respond(self.open_watch(&request))
     }
 
@@ -490,6 +512,10 @@ impl LockService for LockApi {
         &self,
         request: Request<v1::GetServerInfoRequest>,
     ) -> Result<Response<v1::GetServerInfoResponse>, Status> {
+        // Without this header, the call may be a health check, which neither waits nor counts as a client.
+        if request.metadata().contains_key(SEEKS_ACTIVE_HEADER) {
+            self.gate.pass(request.extensions(), 0).await;
+        }
         self.respond(self.describe_server(&request))
     }
 }

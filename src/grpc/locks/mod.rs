@@ -8,4 +8,5 @@ pub mod session;
 mod session_protocol;
 mod session_reader;
 pub mod session_responses;
+mod standby_gate;
 pub mod streams;

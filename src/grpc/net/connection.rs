@@ -220,6 +220,18 @@ impl Connections {
         }
     }
 
+    /// Returns the time since data last arrived on any connection with a session, or `None` if there is no session.
+    pub(in crate::grpc) fn session_silence(&self) -> Option<Duration> {
+        let with_sessions = self
+            .open
+            .iter()
+            .filter(|connection| connection.session_count.load(Ordering::SeqCst) > 0);
+        let last_read = with_sessions
+            .map(|connection| connection.last_read_ns.load(Ordering::SeqCst))
+            .max()?;
+        Some(self.clock.now().since(Time(last_read)))
+    }
+
     /// Waits until all connections have closed.
     pub async fn until_all_closed(&self) {
         loop {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use ticketlock_core::command::ForceReply;
 use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::types::Token;
+use ticketlock_input::without_secrets;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::admin_service_server::AdminService;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,8 +23,8 @@ use crate::grpc::convert::responses;
 use crate::grpc::locks::calls::check_own_key;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason};
-use crate::store::StoreError;
 use crate::store::journal::backup_with_pause;
+use crate::store::{StoreError, Successor};
 use crate::sync::Mutex;
 use crate::telemetry::Telemetry;
 
@@ -129,8 +130,15 @@ impl AdminApi {
         let operation = self
             .audit_log
             .start(request, "Drain", json!({ "by": *by, "reason": *reason }))?;
-        self.service.drain().await;
+        let (takeover, successor) = match self.service.drain_to_successor().await {
+            Successor::Unknown => (v1::TakeoverState::Unspecified, String::new()),
+            Successor::Missing => (v1::TakeoverState::NotStarted, String::new()),
+            Successor::Loading(address) => (v1::TakeoverState::Started, address),
+            Successor::Active(address) => (v1::TakeoverState::Completed, address),
+        };
         let response = v1::DrainResponse {
+            takeover: takeover.into(),
+            successor: without_secrets(&successor),
             kept: self.service.store().info().is_persistent,
             pid: std::process::id(),
             pid_space: crate::system::process::pid_space().unwrap_or_default(),

@@ -22,8 +22,8 @@ use ticketlock_core::types::Time;
 use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::status::ApiError;
-use crate::store::Store;
 use crate::store::maintenance::Maintenance;
+use crate::store::{Failover, Store};
 use crate::sync::{AsyncMutex, AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -52,6 +52,12 @@ pub(in crate::service) struct Context {
     pub(in crate::service) ids: IdSource,
     /// True if other servers can use the same store.
     pub(in crate::service) is_shared: bool,
+    /// Set if the store is shared.
+    pub(in crate::service) failover: Option<Arc<Failover>>,
+    /// True while new sessions and lock calls should wait for this server's takeover.
+    pub(in crate::service) holds_calls: watch::Sender<bool>,
+    /// Notified when `holds_calls` may have to end: after an attempt to reopen a shard, and when a shutdown begins.
+    pub(in crate::service) hold_may_end: Notify,
     /// The longest lease that may be confirmed before its fsync, or `None` if the store does not use background fsync.
     pub(in crate::service) unsynced_lease_max: Option<Duration>,
     /// The pause after a crash. Stays set until the pause is over and no ticket is in doubt.
@@ -62,6 +68,8 @@ pub(in crate::service) struct Context {
     pub(in crate::service) observer: Arc<dyn Observer>,
     /// True if the server is shutting down and rejects new lock requests.
     pub(in crate::service) draining: AtomicBool,
+    /// True once a signal has asked the server to stop, so that a drain must not wait for another server.
+    pub(in crate::service) is_signalled: watch::Sender<bool>,
     /// Notified when a lock stream closes during shutdown.
     pub(in crate::service) stream_ended: Notify,
     /// Notified when a shard may have a new revoke deadline (T9).
@@ -113,6 +121,9 @@ impl Context {
 
         Self {
             is_shared,
+            failover: store.info().failover.clone(),
+            holds_calls: watch::Sender::new(false),
+            hold_may_end: Notify::new(),
             unsynced_lease_max: store.info().unsynced_lease_max,
             pause: Mutex::new(pause),
             active_since: Mutex::new(active_since),
@@ -124,6 +135,7 @@ impl Context {
             ids,
             observer,
             draining: AtomicBool::new(false),
+            is_signalled: watch::Sender::new(false),
             stream_ended: Notify::new(),
             revoke_added: Notify::new(),
             definitions: AsyncMutex::new(()),
@@ -147,6 +159,13 @@ impl Context {
         ApiError::NotActive {
             active_address,
             full_reason: self.store.status().full_reason,
+        }
+    }
+
+    /// Records that this server is serving a client, so that no standby replaces it for lack of clients.
+    pub(in crate::service) fn note_client(&self) {
+        if let Some(failover) = &self.failover {
+            failover.note_served(Duration::ZERO);
         }
     }
 

@@ -54,7 +54,7 @@ impl Shard {
                 return;
             }
             let Err(error) = self.acquire_and_open().await else {
-                return;
+                return self.context.hold_may_end.notify_one();
             };
 
             failures = failures.saturating_add(1);
@@ -69,6 +69,7 @@ impl Shard {
                 };
             }
             drop(state);
+            self.context.hold_may_end.notify_one();
 
             // A standby that shuts down closes its store while its shards are still waiting to be acquired. Do not
             // report that as a failure.

@@ -15,6 +15,7 @@ use ticketlock_core::types::{StreamKind, TicketId};
 use super::{DetachProbe, Session, Sessions};
 use crate::service::shard::{StreamItem, is_last};
 use crate::status::ApiError;
+use crate::store::{Failover, OpenStream};
 
 /// The ID of the session's only call.
 const CALL: u64 = 1;
@@ -39,6 +40,8 @@ pub struct LockStream {
     /// Reused to avoid an allocation per event.
     items: Vec<(u64, StreamItem)>,
     has_ended: bool,
+    /// The holder may send nothing, and would keep working if a failover ended this stream unnoticed.
+    _open: Option<OpenStream>,
 }
 
 impl LockStream {
@@ -49,6 +52,7 @@ impl LockStream {
         request: LockRequest,
         probe: DetachProbe,
     ) -> Result<Self, ApiError> {
+        let open = sessions.shards.context.failover.as_ref().map(Failover::open_stream);
         let mut session = Session::open(sessions, probe);
         session.lock(StreamKind::Plain, CALL, request);
         let mut stream = Self {
@@ -56,6 +60,7 @@ impl LockStream {
             unread: VecDeque::new(),
             items: Vec::new(),
             has_ended: false,
+            _open: open,
         };
         poll_fn(|context| stream.poll_first(context)).await?;
         Ok(stream)

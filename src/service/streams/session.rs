@@ -100,6 +100,7 @@ impl Session {
 
     /// Records the number of a received client message. Subsequent calls belong to that message.
     pub fn received(&self, number: u64) {
+        self.sessions.shards.context.note_client();
         self.queue.received(number);
     }
 

@@ -9,6 +9,7 @@ use futures_core::Stream;
 
 use crate::service::shard::{SNAPSHOT_PAGE_KEYS, Shards, WatchEvent, Watcher, WatcherPoll, count_of};
 use crate::status::ApiError;
+use crate::store::{Failover, OpenStream};
 
 /// Bound: waiters per key in a snapshot.
 const WAITERS_MAX: usize = 100;
@@ -19,6 +20,7 @@ pub struct WatchStream {
     watcher: Arc<Watcher>,
     /// The rate-limiting delay that must elapse before the next snapshot page is read.
     page_delay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    _open: Option<OpenStream>,
 }
 
 impl WatchStream {
@@ -33,6 +35,7 @@ impl WatchStream {
             shards: Arc::clone(shards),
             watcher,
             page_delay: None,
+            _open: context.failover.as_ref().map(Failover::open_stream),
         }
     }
 

@@ -75,6 +75,8 @@ pub struct EntryHeader {
     pub periods: Vec<ActivePeriod>,
     /// The Unix time in seconds, used for the history.
     pub unix_seconds: u64,
+    /// How long the writer of a shared journal had been without a client.
+    pub unserved_for: Duration,
 }
 
 /// Optional header fields, which are only set in some entries of a shared or restored journal.
@@ -130,6 +132,9 @@ struct WireHeader {
     pause_end: Option<u64>,
     #[prost(bool, tag = "18")]
     is_restore_pause: bool,
+    /// [`EntryHeader::unserved_for`] in milliseconds.
+    #[prost(uint64, tag = "19")]
+    unserved_for: u64,
 }
 
 impl WireHeader {
@@ -201,6 +206,7 @@ impl EntryHeader {
             active_time: Duration::ZERO,
             periods: Vec::new(),
             unix_seconds: 0,
+            unserved_for: Duration::ZERO,
         }
     }
 
@@ -228,6 +234,7 @@ impl EntryHeader {
         let mut backup = Vec::new();
         let mut header = self.to_wire("");
         header.origin = Some(origin);
+        header.unserved_for = 0;
         header.write(changes, &mut backup);
         backup
     }
@@ -251,6 +258,7 @@ impl EntryHeader {
             active_time: period_to_wire(ActivePeriod(self.active_time)),
             periods: self.periods.iter().copied().map(period_to_wire).collect(),
             unix_seconds: self.unix_seconds,
+            unserved_for: u64::try_from(self.unserved_for.as_millis()).unwrap_or(u64::MAX),
         }
     }
 
@@ -326,6 +334,7 @@ impl EntryHeader {
             active_time: Duration::from_millis(header.active_time),
             periods: header.periods.into_iter().map(period_from_wire).collect(),
             unix_seconds: header.unix_seconds,
+            unserved_for: Duration::from_millis(header.unserved_for),
         };
         Ok((decoded, header.partition))
     }

@@ -538,6 +538,7 @@ fn entries_of_each_format() {
         active_time: seconds(70),
         periods: vec![ActivePeriod(Duration::ZERO), ActivePeriod(seconds(9))],
         unix_seconds: UNIX_SECONDS,
+        unserved_for: Duration::ZERO,
     };
     let state = WriterState {
         access_digest: Some(7),

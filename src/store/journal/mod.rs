@@ -8,6 +8,7 @@
 //! | `inbox`, `status` | the writer's queue of requests, and what it publishes |
 //! | `roles::standby` | waiting for the active server to stop, and taking over |
 //! | `roles::active` | batching the changes of all shards into entries, which a [`JournalDriver`] persists |
+//! | `successor` | watching for the next active server after a drain |
 //! | `commit_delay` | deciding when to wait for a larger batch |
 //! | `replay` | rebuilding the records from the entries, at once or while they are written |
 //! | `live_records` | tracking which entries are still needed |
@@ -42,6 +43,7 @@ mod replay;
 mod roles;
 mod rollback;
 mod status;
+mod successor;
 mod write_times;
 mod writer;
 
@@ -52,8 +54,8 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::validity::Validity;
 
 use super::{
-    AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, Role, Store, StoreError, StoreInfo,
-    StoreLoad, StoreStatus, StoredHistory, StoredPause,
+    AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, Failover, HistoryQuery, Role, Store, StoreError,
+    StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 use crate::store::maintenance::Maintenance;
 use crate::store::settings::StoredSettings;
@@ -124,6 +126,7 @@ impl JournalStore {
         let inbox = Arc::new(Inbox::new());
         let status = Arc::new(WriterStatus::new());
         let settings = Arc::new(StoredSettings::default());
+        let failover = Arc::new(Failover::new(clock));
         let partition = assignment.clone().filter(|partition| !partition.name().is_empty());
 
         let writer = Writer {
@@ -131,6 +134,7 @@ impl JournalStore {
             inbox: Arc::clone(&inbox),
             status: Arc::clone(&status),
             settings: Arc::clone(&settings),
+            failover: Arc::clone(&failover),
             options: options.clone(),
             partition: partition.clone(),
             clock,
@@ -180,6 +184,7 @@ impl JournalStore {
             unsynced_lease_max: driver.unsynced_lease_max(),
             lost_lease_max: driver.lost_lease_max(),
             role: driver.is_shared().then(|| status.role.subscribe()),
+            failover: driver.is_shared().then_some(failover),
             partition,
             settings,
         };

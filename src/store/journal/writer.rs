@@ -10,6 +10,7 @@ use super::driver::JournalDriver;
 use super::inbox::Inbox;
 use super::partition::Partition;
 use super::status::WriterStatus;
+use crate::store::failover::Failover;
 use crate::store::settings::StoredSettings;
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -54,6 +55,7 @@ pub(super) struct Writer<D> {
     pub(super) inbox: Arc<Inbox>,
     pub(super) status: Arc<WriterStatus>,
     pub(super) settings: Arc<StoredSettings>,
+    pub(super) failover: Arc<Failover>,
     pub(super) options: JournalOptions,
     pub(super) partition: Option<Arc<Partition>>,
     pub(super) clock: Clock,

@@ -19,6 +19,9 @@ use crate::net::version;
 
 /// The interval between liveness checks of the current server.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The time until the first check. It is shorter, because a short-lived client such as a CLI command would otherwise
+/// always wait the whole interval for a server that hangs.
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(1400);
 /// A server that does not answer a liveness check within this time counts as unresponsive.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,7 +30,7 @@ impl Connections {
     /// hung server does not close its connections, but its clients must reach the next active server before their
     /// leases expire. The same applies if the network silently drops a connection.
     pub(crate) async fn watch_server(connections: Weak<Self>) {
-        let mut delay = LIVENESS_CHECK_INTERVAL;
+        let mut delay = FIRST_CHECK_DELAY;
         loop {
             sleep(delay).await;
             let Some(connections) = connections.upgrade() else {

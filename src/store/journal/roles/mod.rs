@@ -55,6 +55,10 @@ impl<D: JournalDriver> WriterRole<D> {
                     } => Self::Standby(Box::new(Standby::after_step_down(
                         active.step_down(&reason, had_database_failure),
                     ))),
+                    Stop::Closed => {
+                        active.report_successor().await;
+                        break Stop::Closed;
+                    }
                     stop => break stop,
                 },
             };

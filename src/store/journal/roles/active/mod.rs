@@ -20,6 +20,7 @@ use crate::store::journal::fork::find_fork;
 use crate::store::journal::inbox::WriterRequest;
 use crate::store::journal::live_records::LiveRecords;
 use crate::store::journal::rollback::{PauseRecorder, RollbackDetector, log_holders};
+use crate::store::journal::successor::watch_successor;
 use crate::store::journal::writer::{FAILOVER_TIMEOUT, Stop, Writer};
 use crate::store::types::{AcquiredShard, Role, StoreError};
 use crate::sync::{Ordering, thread};
@@ -98,6 +99,8 @@ impl<D: JournalDriver> Active<D> {
         live: LiveRecords,
         early_requests: Vec<WriterRequest>,
     ) -> Self {
+        // Clients need time to find the new server.
+        writer.failover.note_served(Duration::ZERO);
         let now = writer.clock.now();
         Self {
             pause: PauseRecorder::new(&writer.status, writer.clock),
@@ -141,6 +144,17 @@ impl<D: JournalDriver> Active<D> {
             newest: self.newest,
             term,
             rollbacks,
+        }
+    }
+
+    /// After the last entry, watches for the next active server for as long as a drain waits for it.
+    pub(super) async fn report_successor(&mut self) {
+        let writer = &self.writer;
+        let successor = &writer.failover.successor;
+        if !successor.is_closed() {
+            // The shutdown continues meanwhile. Keeping the driver of a shared journal does not block other servers.
+            writer.status.ended.send_replace(true);
+            watch_successor(&*writer.driver, writer.clock, &self.newest, successor).await;
         }
     }
 
@@ -306,6 +320,7 @@ impl<D: JournalDriver> Active<D> {
             is_shutdown,
             active_time,
             unix_seconds,
+            unserved_for: self.unserved_for(),
             ..self.newest.clone()
         };
         self.encode_entry(&header);
@@ -436,6 +451,15 @@ impl<D: JournalDriver> Active<D> {
         if self.newest.low > earlier_low && (self.untrimmed_bytes > TRIM_BYTES || self.writer.status.is_full()) {
             self.untrimmed_bytes = 0;
             self.writer.driver.trim(self.newest.low, id).await;
+        }
+    }
+
+    /// Returns the value of [`EntryHeader::unserved_for`] for a new entry.
+    fn unserved_for(&self) -> Duration {
+        if self.writer.driver.is_shared() {
+            self.writer.failover.unserved_for()
+        } else {
+            Duration::ZERO
         }
     }
 

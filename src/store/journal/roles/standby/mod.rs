@@ -115,6 +115,7 @@ impl<D: JournalDriver> Standby<D> {
                     let active = self.into_active(&newest, loaded);
                     active.writer.status.set_full_reason(None);
                     active.writer.status.set_role(Role::Active);
+                    active.writer.failover.set_takeover_near(false);
                     return Ok(active);
                 }
                 Err(error) => self.wait_after_failed_takeover(&newest, error).await?,
@@ -144,6 +145,10 @@ impl<D: JournalDriver> Standby<D> {
 
     async fn wait_after_failed_takeover(&mut self, before: &EntryHeader, error: DriverError) -> Result<(), Stop> {
         let clock = self.writer.clock;
+        // After `Taken`, the next poll shows whether this server will try again.
+        if error != DriverError::Taken {
+            self.writer.failover.set_takeover_near(false);
+        }
         match error {
             DriverError::Taken if self.rollbacks.is_takeover_urgent(before.id) => {
                 self.reject_commits_until(clock.now().after(URGENT_INTERVAL)).await

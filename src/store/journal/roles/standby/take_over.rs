@@ -47,6 +47,7 @@ impl<D: JournalDriver> Standby<D> {
             },
             address: self.writer.options.address.clone(),
             is_shutdown: false,
+            unserved_for: Duration::ZERO,
             ..before.clone()
         };
         let first_bytes = self.append_empty(&first, before.id).await?;
@@ -122,6 +123,10 @@ impl<D: JournalDriver> Standby<D> {
                 Err(error @ DriverError::Unknown(_)) => Some(error),
                 _ => None,
             };
+            if problem.is_some() {
+                // Release the held calls, because another server may have a working database connection.
+                self.writer.failover.set_takeover_near(false);
+            }
             self.outages
                 .record(&self.writer.status.standby, problem, self.writer.clock.now());
             match appended {

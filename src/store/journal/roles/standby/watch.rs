@@ -16,13 +16,19 @@ use crate::store::journal::writer::{Stop, Writer};
 use crate::store::types::Role;
 
 /// How often a standby polls for new entries.
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A standby polls sooner if its takeover is due, but never more often than this.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// From this long before its takeover is due, a standby holds calls instead of redirecting them (J10).
+const NEAR_TIME: Duration = Duration::from_secs(1);
 
 /// What a standby remembers between polls, until its next attempt to take over.
 #[derive(Default)]
 struct Watch {
     /// The newest entry, and when this server first saw it. Cleared by a failed poll.
     unchanged: Option<(EntryId, Time)>,
+    /// True if the newest entry is a later one of the writer that the poll before it returned.
+    has_seen_writing: bool,
     access: AccessComparison,
     /// The last writer that was logged as the active server.
     logged_writer: Option<WriterId>,
@@ -42,6 +48,7 @@ impl<D: JournalDriver> Standby<D> {
             self.outages
                 .record(&self.writer.status.standby, result.as_ref().err(), now);
 
+            let mut due_in = Duration::MAX;
             if let Ok((newest, active_digest)) = result {
                 let silent_for = self.observe(&mut watch, &newest, active_digest, now).await?;
                 polled.report(&newest);
@@ -52,9 +59,16 @@ impl<D: JournalDriver> Standby<D> {
                     has_lost_own_entries: self.rollbacks.is_takeover_urgent(newest.id),
                     is_resumable: self.is_resumable,
                     replaced_after,
+                    has_seen_writing: watch.has_seen_writing,
+                    is_rejecting_clients: self.writer.failover.is_rejecting_clients(),
+                    standby_for: self.previous.map(|term| now.since(term.last_appended_at)),
                 });
-                if let Decision::TakeOver(cause) = decision {
-                    return Ok((newest, cause));
+                match decision {
+                    Decision::Wait(time) => due_in = time,
+                    Decision::TakeOver(cause) => {
+                        self.writer.failover.set_takeover_near(true);
+                        return Ok((newest, cause));
+                    }
                 }
             } else {
                 watch.unchanged = None;
@@ -62,7 +76,9 @@ impl<D: JournalDriver> Standby<D> {
                 self.writer.status.set_role(Role::Standby { active_address });
             }
 
-            self.reject_commits_until(now.after(POLL_INTERVAL)).await?;
+            self.writer.failover.set_takeover_near(due_in <= NEAR_TIME);
+            let pause = due_in.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL);
+            self.reject_commits_until(now.after(pause)).await?;
         }
     }
 
@@ -88,7 +104,11 @@ impl<D: JournalDriver> Standby<D> {
         }
         let silent_since = match watch.unchanged {
             Some((id, since)) if id == newest.id => since,
-            _ => now,
+            before => {
+                watch.has_seen_writing =
+                    before.is_some_and(|(id, _)| id.writer == newest.id.writer && id.number < newest.id.number);
+                now
+            }
         };
         watch.unchanged = Some((newest.id, silent_since));
 
