@@ -100,7 +100,9 @@ clusterDomain: cluster.local
 resources:
   requests:
     cpu: 100m
-    memory: 128Mi
+    # Each server, including a standby, keeps all locks and the job history in memory. A history at its default limits
+    # needs up to 1.4 GB, so raise this if you run many jobs.
+    memory: 256Mi
 # If your cluster assigns UIDs and GIDs, as OpenShift does, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
