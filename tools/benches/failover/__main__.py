@@ -71,7 +71,7 @@ def parse_options() -> argparse.Namespace:
         "--settle",
         type=float,
         default=0,
-        help="further seconds to wait after a new standby has become idle",
+        help="further seconds to wait after a new standby has caught up",
     )
     parser.add_argument(
         "--holders",

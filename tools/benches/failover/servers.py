@@ -1,6 +1,7 @@
 """Runs Ticketlock servers that keep their addresses across restarts."""
 
 import contextlib
+import functools
 import tempfile
 import time
 from collections.abc import Iterator
@@ -8,10 +9,15 @@ from pathlib import Path
 
 from processes import Child, free_port
 
-from failover.usage import cpu_seconds, resident_megabytes
-
 # An unoptimized server on a busy machine needs this long to load a full history.
 LOAD_SECONDS_MAX = 180
+CAUGHT_UP = "standby has caught up with the store"
+
+
+@functools.cache
+def has_warm_standby(binary: Path) -> bool:
+    """A baseline may lack it, and then never logs that it has caught up."""
+    return CAUGHT_UP.encode() in binary.read_bytes()
 
 
 class Server:
@@ -20,6 +26,7 @@ class Server:
         self.http = f"127.0.0.1:{free_port()}"
         # The address that clients use. To put a proxy in between, change it before the start.
         self.url = f"http://{self.listen}"
+        self._binary = binary
         self._command: list[str | Path] = [binary, "serve", "--store", store]
         self._command += ["--listen", self.listen, "--http", self.http]
         self._command += ["--admin-socket", folder / "admin.sock"]
@@ -45,19 +52,15 @@ class Server:
         self.wait_until_active()
 
     def start_standby(self, settle_seconds: float) -> None:
-        """Returns once the standby has stopped loading: for a second, it was mostly idle and its memory did not grow."""
+        """Returns once the standby runs and, if its binary has a warm standby, has caught up with the store."""
         self.start()
         self.child.expect("running as a standby", LOAD_SECONDS_MAX)
 
-        for _ in range(LOAD_SECONDS_MAX):
-            cpu = cpu_seconds(self.pid)
-            memory = resident_megabytes(self.pid)
-            time.sleep(1)
-            is_idle = cpu_seconds(self.pid) - cpu < 0.15
-            if is_idle and resident_megabytes(self.pid) - memory < 2:
-                time.sleep(settle_seconds)
-                return
-        raise TimeoutError(f"the standby is still busy after {LOAD_SECONDS_MAX} s")
+        # A small store is loaded before the standby has seen a second entry.
+        has_caught_up = any(CAUGHT_UP in line for line in self.child.seen)
+        if not has_caught_up and has_warm_standby(self._binary):
+            self.child.expect(CAUGHT_UP, LOAD_SECONDS_MAX)
+        time.sleep(settle_seconds)
 
     def kill(self) -> None:
         """Also works on a server that is stopped, has exited, or was never started."""
