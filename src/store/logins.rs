@@ -1,10 +1,9 @@
 //! The test logins with which `serve` checks that it could still reconnect to its database.
 
 use super::credentials::CredentialCheck;
-use super::journal::JournalStore;
 use super::login_probe::LoginProbe;
 use super::maintenance::Maintenance;
-use super::{Role, Store as _};
+use super::types::Role;
 use crate::sync::watch;
 use crate::system::clock::Clock;
 use crate::system::watched_files::CHECK_INTERVAL;
@@ -20,15 +19,19 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// Also lets the status of `store` show the client certificate that `check` has loaded.
-    pub(super) fn new(store: &mut JournalStore, check: CredentialCheck, probe: LoginProbe) -> Self {
-        store.client_certificate = check.client_certificate();
+    pub(super) fn new(
+        check: CredentialCheck,
+        probe: LoginProbe,
+        role: Option<watch::Receiver<Role>>,
+        maintenance: Maintenance,
+        clock: Clock,
+    ) -> Self {
         Self {
             check,
             probe,
-            role: store.info().role(),
-            maintenance: store.maintenance.clone(),
-            clock: store.clock,
+            role,
+            maintenance,
+            clock,
         }
     }
 

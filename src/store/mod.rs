@@ -19,6 +19,13 @@ mod shard_records;
 mod sizes;
 mod types;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::sync::watch;
+use journal::Partition;
+use settings::StoredSettings;
+
 pub use credentials::SharedCredentials;
 pub use failover::Failover;
 pub(crate) use failover::{OpenStream, Successor};
@@ -30,7 +37,7 @@ pub use sizes::change_bytes;
 pub(crate) use types::WakeFn;
 pub use types::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError,
-    StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
+    StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
 
 /// Stores the records of all shards. Each shard has one writer at a time.
@@ -88,4 +95,47 @@ pub trait Store: Send + Sync + 'static {
     /// Finishes all pending commits and closes the store, so that it can be reopened and another server can take over
     /// immediately.
     fn close(&self) -> BoxFuture<'_, ()>;
+}
+
+/// The properties of a store that do not change while it is open.
+#[derive(Clone)]
+pub struct StoreInfo {
+    /// A random ID assigned when the store was created. Clients use it to detect that the store was replaced and their
+    /// locks are gone.
+    pub id: [u8; 16],
+    /// The name of the store in `--store`, in logs and in `GetServerInfo`.
+    pub name: &'static str,
+    /// True if the records outlive the process, so that locks and waiting requests survive a server restart.
+    pub is_persistent: bool,
+    pub limits: CommitLimits,
+    /// True if a shard may have several commits in flight. The store must then let a commit succeed only if all earlier
+    /// commits of the same epoch succeeded.
+    pub keeps_commit_order: bool,
+    /// The longest lease that may be committed without waiting for an fsync, or `None` if every commit waits for one.
+    pub unsynced_lease_max: Option<Duration>,
+    /// If committed changes may have been lost before the store was opened, the longest lease that they could contain.
+    pub lost_lease_max: Option<Duration>,
+    /// Set if the store is shared between servers. Even a reply that changes nothing must then wait for a commit,
+    /// because another server may already have taken over.
+    pub role: Option<watch::Receiver<Role>>,
+    /// Set if the store is shared between servers.
+    pub failover: Option<Arc<Failover>>,
+    /// Set if this server owns only part of the keyspace.
+    pub partition: Option<Arc<Partition>>,
+    pub settings: Arc<StoredSettings>,
+}
+
+impl StoreInfo {
+    /// Subscribes to this server's role, if the store is shared. The current role does not count as a change.
+    #[must_use]
+    pub fn role(&self) -> Option<watch::Receiver<Role>> {
+        let mut role = self.role.clone()?;
+        role.borrow_and_update();
+        Some(role)
+    }
+
+    #[must_use]
+    pub fn partition(&self) -> Option<&Partition> {
+        self.partition.as_deref()
+    }
 }

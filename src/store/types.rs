@@ -11,57 +11,11 @@ use ticketlock_core::record::{Change, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, TicketId, Token};
 use ticketlock_input::validity::Validity;
 
-use super::failover::Failover;
-use super::journal::Partition;
 use super::maintenance::MaintenanceTask;
-use super::settings::StoredSettings;
-use crate::sync::{oneshot, watch};
+use crate::sync::oneshot;
 
 /// A boxed future, which makes [`Store`](super::Store) usable as a trait object.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// The properties of a store that do not change while it is open.
-#[derive(Clone)]
-pub struct StoreInfo {
-    /// A random ID assigned when the store was created. Clients use it to detect that the store was replaced and their
-    /// locks are gone.
-    pub id: [u8; 16],
-    /// The name of the store in `--store`, in logs and in `GetServerInfo`.
-    pub name: &'static str,
-    /// True if the records outlive the process, so that locks and waiting requests survive a server restart.
-    pub is_persistent: bool,
-    pub limits: CommitLimits,
-    /// True if a shard may have several commits in flight. The store must then let a commit succeed only if all earlier
-    /// commits of the same epoch succeeded.
-    pub keeps_commit_order: bool,
-    /// The longest lease that may be committed without waiting for an fsync, or `None` if every commit waits for one.
-    pub unsynced_lease_max: Option<Duration>,
-    /// If committed changes may have been lost before the store was opened, the longest lease that they could contain.
-    pub lost_lease_max: Option<Duration>,
-    /// Set if the store is shared between servers. Even a reply that changes nothing must then wait for a commit,
-    /// because another server may already have taken over.
-    pub role: Option<watch::Receiver<Role>>,
-    /// Set if the store is shared between servers.
-    pub failover: Option<Arc<Failover>>,
-    /// Set if this server owns only part of the keyspace.
-    pub partition: Option<Arc<Partition>>,
-    pub settings: Arc<StoredSettings>,
-}
-
-impl StoreInfo {
-    /// Subscribes to this server's role, if the store is shared. The current role does not count as a change.
-    #[must_use]
-    pub fn role(&self) -> Option<watch::Receiver<Role>> {
-        let mut role = self.role.clone()?;
-        role.borrow_and_update();
-        Some(role)
-    }
-
-    #[must_use]
-    pub fn partition(&self) -> Option<&Partition> {
-        self.partition.as_deref()
-    }
-}
 
 /// A snapshot of a store's health, from which the server derives its warnings and metrics.
 #[derive(Clone, Debug, Default)]

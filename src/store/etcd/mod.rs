@@ -83,7 +83,7 @@ pub async fn open(
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     let Database(prefixes) = database;
     let probe = prefixes.login_probe()?;
-    let logins = Logins::new(&mut store, prefixes.into_credential_check()?, probe);
+    let logins = store.logins(prefixes.into_credential_check()?, probe);
     Ok((store, logins))
 }
 

@@ -57,6 +57,9 @@ use super::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, Failover, HistoryQuery, Role, Store, StoreError,
     StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
+use crate::store::credentials::CredentialCheck;
+use crate::store::login_probe::LoginProbe;
+use crate::store::logins::Logins;
 use crate::store::maintenance::Maintenance;
 use crate::store::settings::StoredSettings;
 use crate::sync::thread::{self, JoinHandle};
@@ -97,14 +100,14 @@ pub struct JournalStore {
     pub(super) write_obstacle: Arc<Mutex<Option<String>>>,
     /// Set for good once a transaction pooler has been detected in front of the database (PostgreSQL).
     pub(super) has_transaction_pooler: Arc<AtomicBool>,
-    /// The validity period of the client certificate for the database, which [`Logins`](super::Logins) updates.
-    pub(super) client_certificate: Arc<Mutex<Option<Validity>>>,
-    pub(super) maintenance: Maintenance,
+    /// The validity period of the client certificate for the database, which [`Logins`] updates.
+    client_certificate: Arc<Mutex<Option<Validity>>>,
+    maintenance: Maintenance,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     status: Arc<WriterStatus>,
     /// The same clock that the writer uses.
-    pub(super) clock: Clock,
+    clock: Clock,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     writer: Option<JoinHandle<()>>,
 }
@@ -248,6 +251,12 @@ impl JournalStore {
     #[must_use]
     pub fn identity(&self) -> StoreIdentity {
         self.identity
+    }
+
+    /// Returns the test logins for this store, whose status then shows the client certificate that `check` has loaded.
+    pub(super) fn logins(&mut self, check: CredentialCheck, probe: LoginProbe) -> Logins {
+        self.client_certificate = check.client_certificate();
+        Logins::new(check, probe, self.info.role(), self.maintenance.clone(), self.clock)
     }
 
     pub(super) fn fork_check(&self) -> ForkCheck {

@@ -90,7 +90,7 @@ pub async fn open(
     }
 
     let check = new_driver()?.database.into_credential_check();
-    let logins = Logins::new(&mut store, check, new_driver()?.database.into_login_probe());
+    let logins = store.logins(check, new_driver()?.database.into_login_probe());
     Ok((store, logins))
 }
 
