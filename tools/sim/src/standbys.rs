@@ -257,7 +257,8 @@ async fn run_server(world: Rc<World>, host: Rc<Host>) -> turmoil::Result {
         name: "simulated",
         durability: "kept in the simulation",
         address: server_url(host.number),
-        unix_seconds,
+        // The simulation starts at the Unix time 0, which the journal uses for an unknown time.
+        unix_seconds: || 1_000_000 + unix_seconds(),
         has_thread: false,
     };
     let clock = Clock::new();
