@@ -365,11 +365,15 @@ impl JournalDriver for SimJournal {
                 .take(page_entries)
                 .map(|(_, entry)| entry.clone()),
         );
-        if let (Some((first, _)), Some((last, _))) = (page.first(), page.last())
-            && let Some(earlier) = state.read_up_to.insert(self.server, last.number)
-            && first.number > earlier + 1
+        // The assignment of partitions has no active periods, and nobody tails it.
+        if let (Some((first, entry)), Some((last, _))) = (page.first(), page.last())
+            && !header_of(entry).periods.is_empty()
         {
-            count(Event::TailOvertaken);
+            let read_up_to = state.read_up_to.entry(self.server).or_insert(last.number);
+            if first.number > *read_up_to + 1 {
+                count(Event::TailOvertaken);
+            }
+            *read_up_to = last.number.max(*read_up_to);
         }
         Ok(page.into_iter().map(|(_, entry)| entry).collect())
     }
