@@ -1864,9 +1864,7 @@ pub enum LockMode {
     /// A semaphore: acquires `permits` out of the key's `capacity`. Other PERMITS requests can hold the key while permits
     /// remain.
     Permits = 3,
-    /// The same lock as EXCLUSIVE, recommended when you set `LockRequest.once` or `sequence`. If the server is too old to
-    /// support those fields, the request fails with INVALID_MODE instead of running a job that should be skipped. This value
-    /// never appears in responses.
+    /// The same lock as EXCLUSIVE. This value never appears in responses.
     ExclusiveJob = 4,
 }
 impl LockMode {
@@ -2311,7 +2309,7 @@ pub struct Welcome {
     #[prost(bool, tag = "9")]
     pub supports_if_granted: bool,
     /// The type of the store, as in `GetServerInfoResponse.store`. A server with a `file` or `memory` store cannot have
-    /// standbys. Empty if the server is too old to report it.
+    /// standbys. If it is empty, the server is unsupported, and the client should ask for an upgrade.
     #[prost(string, tag = "10")]
     pub store: ::prost::alloc::string::String,
 }

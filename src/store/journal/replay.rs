@@ -1,7 +1,7 @@
 //! Rebuilds the live records from the journal. A cold start and a warm standby both use [`Replay::catch_up`]: the first
 //! calls it once, and the second after each poll.
 //!
-//! Invariant (J10): the copy of the records is the result of consecutive entries of one history. It is only served if it
+//! Invariant (J12): the copy of the records is the result of consecutive entries of one history. It is only served if it
 //! ends at the entry that a takeover followed, and begins no later than that entry's `low`. Otherwise, the entries that
 //! replace lost ones after a rollback could be applied on top of the lost ones, and a lock could get two holders.
 //!

@@ -1,5 +1,5 @@
 //! Goal: a standby that has followed the journal takes over with the same records as a cold start, whatever has happened
-//! to the journal, and following it delays nothing (J10).
+//! to the journal, and following it delays nothing (J12).
 
 use std::time::Duration;
 

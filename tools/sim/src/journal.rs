@@ -1,5 +1,5 @@
 //! The simulated journal of one or more servers. It outlives their processes. It can be slow, full or unreachable, fail, or
-//! lose entries. It compares the records of each takeover with a cold load (J10).
+//! lose entries. It compares the records of each takeover with a cold load (J12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

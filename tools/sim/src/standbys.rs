@@ -1,5 +1,5 @@
 //! A simulation of three servers whose shared journal is rolled back, forked, trimmed past a standby, and restored, between
-//! frequent takeovers (J10). The journal compares each takeover with a cold load. In addition, no key may have two holders
+//! frequent takeovers (J12). The journal compares each takeover with a cold load. In addition, no key may have two holders
 //! whose grants are both in the journal, and locks must be granted again in the end.
 //!
 //! The workers call their own server without a network, and attach large metadata, so that the journal is soon compacted.

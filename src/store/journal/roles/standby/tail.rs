@@ -1,7 +1,7 @@
 //! Keeps a standby warm: replays the journal while the active server writes it, so that a takeover only reads the rest.
 //!
 //! The tail runs beside the polls, and is abandoned when a takeover starts or the store is closed. So it delays neither,
-//! however slow its reads are. `replay` ensures that the records equal those of a cold start (J10).
+//! however slow its reads are. `replay` ensures that the records equal those of a cold start (J12).
 
 use std::convert::Infallible;
 use std::sync::Arc;
