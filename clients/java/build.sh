@@ -6,7 +6,7 @@ output=$(mkdir -p "$1" && realpath "$1")
 cd "$(dirname "$0")"
 checksum=$(find build.sh ./*.xml src shedlock/{pom.xml,src} ../../proto/ticketlock -type f | sort | xargs sha256sum | sha256sum)$output
 if [ "$(cat "$output/checksum" 2>/dev/null)" = "$checksum" ]; then exit; fi
-rm -rf "$output"/{checksum,generated-sources,dependency,shedlock/dependency}
+rm -rf "$output"/{checksum,generated-sources,protobuf-maven-plugin,dependency,shedlock/dependency}
 
 # These options halve the processor time of a short run.
 quick="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
