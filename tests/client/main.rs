@@ -22,6 +22,7 @@ mod panics;
 mod replicas;
 mod runtimes;
 mod short_leases;
+mod switchover;
 mod threads;
 mod time_limits;
 mod transports;

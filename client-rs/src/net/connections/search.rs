@@ -33,6 +33,8 @@ const LOOKUP_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const REDIRECTS_MAX: usize = 3;
 /// Bound: the immediate retries of a call that has reached a standby.
 const STANDBY_RETRIES_MAX: usize = 8;
+/// Bound: the searches of a call that keeps reaching a server that is shutting down. They last about 2 s.
+const DRAINING_RETRIES_MAX: usize = 20;
 
 impl Connections {
     /// Connects to the first endpoint at which a server responds.
@@ -91,6 +93,13 @@ impl Connections {
     ) -> Result<bool, Error> {
         *retries += 1;
         if *retries == 1 && error.is_transport() {
+            self.fail_over(generation).await?;
+            return Ok(true);
+        }
+        // A server that is shutting down still calls itself active, so a search returns to it until its standby is ready.
+        let has_other_server = self.state().servers.len() > 1;
+        if error.reason() == "DRAINING" && has_other_server && *retries <= DRAINING_RETRIES_MAX {
+            sleep(SEARCH_DELAY).await;
             self.fail_over(generation).await?;
             return Ok(true);
         }
