@@ -268,7 +268,7 @@ fn mistakes_are_named() {
         ("pool show devices", 0, "3 members, 3 free"),
         ("pool set devices --members a,,b", 64, "members: missing"),
         ("pool set devices --members a,b,a", 64, "\"a\" is listed twice"),
-        ("pool set devices --members=", 64, "either members or a capacity"),
+        ("pool set devices --members=", 64, "members: the list is empty"),
         ("pool set devices --capacity 10001", 64, "expected at most 10000"),
         ("pool take-out devices d --reason x", 75, "no pool member named"),
         ("pool take-out devices a", 64, "--reason"),
