@@ -42,7 +42,14 @@ impl Shard {
 
     async fn acquire_and_open(self: &Arc<Self>) -> Result<(), StoreError> {
         let acquired = self.context.store.acquire(self.number).await?;
-        self.open(acquired)
+        self.open(acquired)?;
+
+        // Opening all shards of a large store occupies every worker, which delays the regular heartbeat. On a slow host,
+        // the journal would then be silent for long enough to cause another failover.
+        if self.context.is_shared {
+            self.context.store.heartbeat();
+        }
+        Ok(())
     }
 
     /// Reacquires and opens the shard after a failure. Retries with backoff until it succeeds or the service shuts
