@@ -74,13 +74,16 @@ class LargeStoreTest(TestCase):
 
     def test_a_slow_takeover_is_not_interrupted(self) -> None:
         churn(self.active, pairs=30)
-        standbys = [self.serve(), self.serve()]
+        self.active.process.terminate()
+        self.active.process.wait()
         writers = "select count(distinct writer) from journal"
         before = int(psql(self.store, writers))
 
+        # After a shutdown, a starting server takes over before it has loaded anything.
         self.slow.touch()
-        self.active.process.kill()
-        wait_for("a standby is active", lambda: any(map(is_ready, standbys)))
-        self.assertFalse(self.slow.exists(), "the takeover was not slowed down")
+        loading = self.serve()
+        wait_for("the takeover is slowed down", lambda: not self.slow.exists())
+        standby = self.serve()
+        wait_for("a server is active", lambda: is_ready(loading) or is_ready(standby))
         self.assertEqual(int(psql(self.store, writers)), before + 1)
-        self.assertFalse(is_granted(next(filter(is_ready, standbys)), "held"))
+        self.assertFalse(is_granted(loading, "held"))
