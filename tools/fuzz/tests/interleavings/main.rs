@@ -252,6 +252,8 @@ fn a_shutdown_ends_all_waits() {
                 match client.await.expect("no panic") {
                     // `StoreUnavailable` means that the commit was in progress at the end.
                     Ok(_) | Err(ApiError::Draining | ApiError::StoreUnavailable) => {}
+                    // A stream that the shutdown has ended.
+                    Err(error) if error == ApiError::Draining.with_unknown_outcome() => {}
                     Err(error) => unreachable!("unexpected error during the shutdown: {error}"),
                 }
             }
