@@ -71,7 +71,7 @@ class SessionCase(unittest.TestCase):
         while self.session.notifications:
             notify, value = self.session.notifications.popleft()
             notify(value)
-        events, ticket.observer.events = ticket.observer.events, []
+        events, ticket.recipient.events = ticket.recipient.events, []
         return events
 
     def pause(self, seconds: float) -> None:
@@ -275,7 +275,7 @@ class SessionTest(SessionCase):
 
     def test_renewals_keep_the_length_of_an_extension(self) -> None:
         ticket, _ = self.hold(ttl=3)
-        self.session.requests.extend(ticket, 30, ticket.observer.on_extended)
+        self.session.requests.extend(ticket, 30, ticket.recipient.on_extended)
         for _ in range(3):
             for message in self.sent():
                 for call in message.calls:

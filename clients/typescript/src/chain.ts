@@ -13,7 +13,7 @@ import { LEAVE_MS, newRequestId } from "./lock.js";
 import {
   Ticket,
   type Notification,
-  type Observer,
+  type Recipient,
   type Request,
 } from "./ticket.js";
 
@@ -26,14 +26,14 @@ const CONFIRMING_REASONS = [
 ];
 
 /** One chained request. It buffers its ticket's notifications, because the application may never get this lock. */
-export class ChainedRequest implements Observer {
+export class ChainedRequest implements Recipient {
   readonly ticket: Ticket;
   private readonly notifications: Notification[] = [];
 
   constructor(
     readonly connection: Connection,
     request: Request,
-    private readonly chain: Observer,
+    private readonly chain: Recipient,
   ) {
     this.ticket = new Ticket(request, newRequestId(), this);
   }
@@ -53,8 +53,8 @@ export class ChainedRequest implements Observer {
   }
 
   get isCancelling(): boolean {
-    const { observer, unlock } = this.ticket;
-    return observer === this && unlock !== undefined && !this.has("unlocked");
+    const { recipient, unlock } = this.ticket;
+    return recipient === this && unlock !== undefined && !this.has("unlocked");
   }
 
   isUsable(now: number): boolean {
@@ -62,8 +62,8 @@ export class ChainedRequest implements Observer {
   }
 
   /** Transfers the ticket to its `Lock`, and replays the buffered notifications. */
-  passTo(lock: Observer): void {
-    this.ticket.observer = lock;
+  passTo(lock: Recipient): void {
+    this.ticket.recipient = lock;
     for (const notification of this.notifications) {
       lock.onNotification(notification);
     }
@@ -71,8 +71,8 @@ export class ChainedRequest implements Observer {
 
   /** Cancels the request, unless a `Lock` has taken over the ticket or the ticket is already unlocking or has ended. */
   cancel(): void {
-    const { observer, phase } = this.ticket;
-    if (observer === this && phase !== "unlocking" && phase !== "ended") {
+    const { recipient, phase } = this.ticket;
+    if (recipient === this && phase !== "unlocking" && phase !== "ended") {
       this.connection.session.cancel(this.ticket);
       this.connection.wake();
     }
@@ -88,7 +88,7 @@ export class ChainedRequest implements Observer {
   }
 }
 
-export class Chain implements Observer {
+export class Chain implements Recipient {
   /** Set by `settle`: true if none of the discarded requests was executed, so nothing had to be released or cancelled. */
   needsNoCleanup = true;
   private readonly chainedRequests: ChainedRequest[] = [];

@@ -19,7 +19,7 @@ import {
   serverTooOld,
   type Welcome,
 } from "./store-check.js";
-import type { Delivery, Observer } from "./ticket.js";
+import type { Delivery, Recipient } from "./ticket.js";
 import { describeRejection, explainRejection } from "./tokens.js";
 import {
   endedEarly,
@@ -81,7 +81,7 @@ export class Connection {
   private postponed: Delivery[] = [];
   /** The requests whose denials were held back. `tokenFunction` may return a new token every time, so each request gets only one retry. */
   private readonly denied = new WeakSet<object>();
-  private readonly onEmpty = new Map<() => void, ReadonlySet<Observer>>();
+  private readonly onEmpty = new Map<() => void, ReadonlySet<Recipient>>();
 
   constructor(
     readonly session: Session,
@@ -100,7 +100,7 @@ export class Connection {
   }
 
   /** Waits until the session has no requests, locks or pending unlocks, other than those of `ignored`. */
-  emptied(ignored: ReadonlySet<Observer> = new Set()): Promise<void> {
+  emptied(ignored: ReadonlySet<Recipient> = new Set()): Promise<void> {
     this.wake();
     return new Promise((resolve) => this.onEmpty.set(resolve, ignored));
   }
@@ -148,7 +148,7 @@ export class Connection {
     return stream.heardAt + PING_MS;
   }
 
-  /** Delivers the session's notifications to their tickets' observers, and wakes the callers of `emptied` if no ticket is left. */
+  /** Delivers the session's notifications to their tickets' recipients, and wakes the callers of `emptied` if no ticket is left. */
   private deliver(): void {
     const { notifications } = this.session;
     if (notifications.length > 0) {
@@ -491,7 +491,7 @@ function isDenial(error: SessionEvent["error"]): boolean {
 }
 
 function notify({ ticket, notification }: Delivery): void {
-  ticket.observer.onNotification(notification);
+  ticket.recipient.onNotification(notification);
 }
 
 /** Returns true if the notification completes a `lock` or `unlock`, after which the caller will probably make another call. */

@@ -15,7 +15,7 @@ import { STEP_MS } from "./clock.js";
 import type {
   Delivery,
   Notification,
-  Observer,
+  Recipient,
   Renewal,
   Ticket,
   Unlock,
@@ -150,10 +150,10 @@ export class Session {
     );
   }
 
-  /** Returns true if all remaining tickets belong to these observers. */
-  hasOnly(observers: ReadonlySet<Observer>): boolean {
-    for (const { observer } of this.tickets) {
-      if (!observers.has(observer)) {
+  /** Returns true if all remaining tickets belong to these recipients. */
+  hasOnly(recipients: ReadonlySet<Recipient>): boolean {
+    for (const { recipient } of this.tickets) {
+      if (!recipients.has(recipient)) {
         return false;
       }
     }

@@ -25,7 +25,7 @@ export interface ReleaseRequest {
   withinMs: number;
 }
 
-/** An event that a session reports to a ticket's observer. */
+/** An event that a session reports to a ticket's recipient. */
 export type Notification =
   | { kind: "queued"; ahead: number; details: SessionEvent["waitDetails"] }
   | { kind: "granted" }
@@ -50,11 +50,11 @@ export type Notification =
   /** No server has answered the unlock or chained request in time. The call is still pending. */
   | { kind: "overdue"; error: TicketlockError };
 
-export interface Observer {
+export interface Recipient {
   onNotification(notification: Notification): void;
 }
 
-/** A notification that has not been delivered to its ticket's observer yet. */
+/** A notification that has not been delivered to its ticket's recipient yet. */
 export interface Delivery {
   ticket: Ticket;
   notification: Notification;
@@ -151,7 +151,7 @@ export class Ticket {
   constructor(
     readonly request: Request,
     readonly requestId: Buffer,
-    public observer: Observer,
+    public recipient: Recipient,
   ) {
     this.ttlMs = request.message.ttl ?? 0;
     if (request.isForWork) {

@@ -101,7 +101,7 @@ class Play {
   private async deliver(): Promise<void> {
     const { notifications } = this.driver.session;
     for (const { ticket, notification } of notifications.splice(0)) {
-      ticket.observer.onNotification(notification);
+      ticket.recipient.onNotification(notification);
     }
     await setImmediate();
   }

@@ -204,7 +204,7 @@ class Chain:
 
 
 class _ChainedRequest:
-    """A chained request. Observes its ticket until the claim takes over, so that the
+    """A chained request. Gets its ticket's events until the claim takes over, so that the
     caller sees no events from a ticket that the chain cancels.
     """
 

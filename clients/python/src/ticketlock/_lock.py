@@ -21,7 +21,7 @@ from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
 from ticketlock._process import clock
-from ticketlock._ticket import ENDED, HELD, Done, Observer, Ticket
+from ticketlock._ticket import ENDED, HELD, Done, Recipient, Ticket
 from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
 
@@ -164,7 +164,7 @@ class Claim:
         # Set for a `run` callback's claim. It is released when the callback exits,
         # never by `close`.
         self.outlasts_close = False
-        # Set for a `run` callback's claim. See `Observer.on_near_end`.
+        # Set for a `run` callback's claim. See `Recipient.on_near_end`.
         self.on_near_end: Callable[[LockLost], None] | None = None
         # Whether a job's first unlock reported neither success nor failure.
         self._lacks_outcome = False
@@ -291,11 +291,11 @@ class Claim:
             hold.send()
             self.hold = hold
 
-    def new_ticket(self, observer: Observer, enclosing: Sequence[Ticket]) -> Ticket:
+    def new_ticket(self, recipient: Recipient, enclosing: Sequence[Ticket]) -> Ticket:
         options = self.options
         terms = options.terms
         ticket = Ticket(
-            observer=observer,
+            recipient=recipient,
             key=options.key,
             request=options.to_request(),
             ttl=terms.ttl,
@@ -513,7 +513,7 @@ class Claim:
 
 
 class Hold:
-    """A ticket and the claims that share it. Acts as the ticket's `Observer`."""
+    """A ticket and the claims that share it. Acts as the ticket's `Recipient`."""
 
     __slots__ = (
         "claims",
@@ -536,7 +536,7 @@ class Hold:
         self.terms = claim.options.terms
         self._sessions = claim.sessions
         if ticket:
-            ticket.observer = self
+            ticket.recipient = self
         else:
             ticket = claim.new_ticket(self, self._sessions.callers.innermost(caller))
         self.ticket: Ticket = ticket
@@ -731,7 +731,7 @@ class Hold:
         self.claims = []
         if claims and self.ticket.phase is ENDED:
             # Break the reference cycle, which only the garbage collector could free.
-            del self.ticket.observer
+            del self.ticket.recipient
         for claim in claims:
             claim.end(reason, error)
 

@@ -23,7 +23,7 @@ from ticketlock._ticket import (
     UNLOCKING,
     WAITING,
     Call,
-    ChainObserver,
+    ChainRecipient,
     Done,
     Notify,
     Ticket,
@@ -140,7 +140,7 @@ class Requests:
         if ticket.phase not in (WAITING, GRANTED, HELD):
             return
         if not ticket.may_exist:
-            return self._end(ticket, ticket.observer.on_unlocked, None)
+            return self._end(ticket, ticket.recipient.on_unlocked, None)
         token = ticket.token if ticket.phase is HELD else 0
         ticket.phase = UNLOCKING
         self._leases.remove(ticket)
@@ -197,7 +197,7 @@ class Requests:
                 self._notifications.append((call.done, error))
         for ticket in self.tickets:
             if ticket.phase is UNLOCKING:
-                self._notifications.append((ticket.observer.on_unlocked, error))
+                self._notifications.append((ticket.recipient.on_unlocked, error))
 
     # The methods below are internal to the session, except that `Hold` also calls
     # `give_up`.
@@ -210,7 +210,7 @@ class Requests:
         if call.kind != "lock" or not ticket:
             return True
         if not ticket.may_exist and len(self._attached) >= self.tickets_max:
-            self._end(ticket, ticket.observer.on_overflow, None)
+            self._end(ticket, ticket.recipient.on_overflow, None)
             return False
         if ticket.chained and (previous := ticket.chained.previous):
             if not previous.call_id:
@@ -245,7 +245,9 @@ class Requests:
         assert ticket.known_end
         ticket.is_near_end = True
         ticket.stop_at = math.inf
-        self._notifications.append((ticket.observer.on_near_end, ticket.known_end.loss))
+        self._notifications.append(
+            (ticket.recipient.on_near_end, ticket.known_end.loss)
+        )
 
     def give_up(self, ticket: Ticket) -> None:
         """Reports a lock as lost because its local lease deadline or margin was
@@ -261,7 +263,7 @@ class Requests:
         else:
             problem = "the lease expired, and automatic renewal is off"
         loss = ticket.lost(ticket.expiry_reason, problem)
-        self._notifications.append((ticket.observer.on_lost, loss))
+        self._notifications.append((ticket.recipient.on_lost, loss))
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
         self._outbox.add_later(_abandoning_call(ticket), ticket.lease_end)
@@ -443,7 +445,7 @@ class Requests:
             self._notifications.append((call.done, no_response()))
             call.done = None
         elif call.ticket and call.kind == "unlock":
-            notify = call.ticket.observer.on_unlock_overdue
+            notify = call.ticket.recipient.on_unlock_overdue
             self._notifications.append((notify, no_response()))
 
     def _is_unanswered_for(self, waiting: Ticket | Call, seconds: float) -> bool:
@@ -494,15 +496,15 @@ class Requests:
             if call and call.attempts > 1:
                 ticket.has_resumed_wait = True
             self._notifications.append(
-                (ticket.observer.on_queued, event.queued.position)
+                (ticket.recipient.on_queued, event.queued.position)
             )
             if ticket.update_wait_details(event.wait_details):
                 self._notifications.append(
-                    (ticket.observer.on_wait_details, ticket.wait_details)
+                    (ticket.recipient.on_wait_details, ticket.wait_details)
                 )
         elif kind == "contended":
             self._notifications.append(
-                (ticket.observer.on_contended, event.contended.waiters)
+                (ticket.recipient.on_contended, event.contended.waiters)
             )
         elif kind == "revoke_requested":
             asked = event.revoke_requested
@@ -517,7 +519,7 @@ class Requests:
                 )
                 if ticket.phase is HELD:
                     self._leases.watch(ticket)
-            self._notifications.append((ticket.observer.on_release_requested, request))
+            self._notifications.append((ticket.recipient.on_release_requested, request))
 
     def _on_granted(
         self,
@@ -578,7 +580,7 @@ class Requests:
             ticket.drop_enclosing()
         self._leases.add(ticket)
         self._leases.plan_round(ticket, now)
-        self._notifications.append((ticket.observer.on_answer, None))
+        self._notifications.append((ticket.recipient.on_answer, None))
 
     def _on_last_event(
         self,
@@ -603,7 +605,7 @@ class Requests:
                 self._queue_again(ticket)
             else:
                 refusal = ticket.refusal(event.refused)
-                self._end(ticket, ticket.observer.on_answer, refusal)
+                self._end(ticket, ticket.recipient.on_answer, refusal)
         else:
             cause = "the lock was no longer held when the client reconnected"
             loss = ticket.lost("EXPIRED", cause)
@@ -661,7 +663,7 @@ class Requests:
             if response.ended_by or response.released_by == _api.RELEASED_BY_OTHER:
                 ticket.loss_before_unlock = None
             error = call.refusal or ticket.unlock_result(call, response)
-            self._end(ticket, ticket.observer.on_unlocked, error)
+            self._end(ticket, ticket.recipient.on_unlocked, error)
         elif kind == "renew":
             self._on_renewed(ticket, call, event.renew, now)
 
@@ -705,7 +707,7 @@ class Requests:
             if call.ticket:
                 call.unserved_since = self.run_time
                 self._notifications.append(
-                    (call.ticket.observer.on_unlock_overdue, error)
+                    (call.ticket.recipient.on_unlock_overdue, error)
                 )
         return True
 
@@ -723,7 +725,7 @@ class Requests:
             self._outbox.add(call)
         else:
             self.detach(ticket)
-            self._notifications.append((ticket.observer.on_unlocked, error))
+            self._notifications.append((ticket.recipient.on_unlocked, error))
 
     def _has_timed_out(self, ticket: Ticket, now: float) -> bool:
         if ticket.unserved_since is None:
@@ -747,26 +749,26 @@ class Requests:
         if ticket.is_awaited_cancel() and self._has_timed_out(ticket, now):
             self._fail_request(ticket, error, now)
 
-    def _interrupt(self, member: ChainObserver) -> None:
+    def _interrupt(self, member: ChainRecipient) -> None:
         self._notifications.append((member.on_interrupted, None))
 
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:
-            self._notifications.append((ticket.observer.on_answer, error))
+            self._notifications.append((ticket.recipient.on_answer, error))
             self.unlock(ticket, None, now)
         else:
-            self._end(ticket, ticket.observer.on_answer, error)
+            self._end(ticket, ticket.recipient.on_answer, error)
 
     def _lose(self, ticket: Ticket, error: LockLost) -> None:
-        """Ends a ticket that the server no longer has, and notifies its observer."""
+        """Ends a ticket that the server no longer has, and notifies its recipient."""
         if ticket.phase is HELD:
-            self._end(ticket, ticket.observer.on_lost, error)
+            self._end(ticket, ticket.recipient.on_lost, error)
         elif ticket.phase is UNLOCKING:
-            self._end(ticket, ticket.observer.on_unlocked, error)
+            self._end(ticket, ticket.recipient.on_unlocked, error)
         elif ticket.phase not in (WAITING, GRANTED):
             self._remove(ticket)
         else:
-            self._end(ticket, ticket.observer.on_answer, error)
+            self._end(ticket, ticket.recipient.on_answer, error)
 
     def _lose_or_queue_again(self, ticket: Ticket, error: LockLost, now: float) -> None:
         if not ticket.has_missed_grant(error.reason, now):
@@ -776,7 +778,9 @@ class Requests:
                 f"lock {ticket.key} was not acquired: "
                 "this process was stalled when the lock was granted"
             )
-            self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
+            self._end(
+                ticket, ticket.recipient.on_answer, NotAcquired("NOT_ACKED", text)
+            )
         else:
             self._queue_again(ticket)
 

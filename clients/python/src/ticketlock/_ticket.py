@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 # A completion callback, which receives an operation's result or exception.
 Done = Callable[[_T | Exception], object]
-# A `Done` or an `Observer` method with its argument type erased, so that one queue can
+# A `Done` or a `Recipient` method with its argument type erased, so that one queue can
 # hold them all.
 Notify = Callable[[Any], object]
 _NO_OUTCOME = Outcome("UNSPECIFIED", "")
@@ -54,7 +54,7 @@ _REFUSAL_CAUSES = {
 }
 
 
-class Observer(Protocol):
+class Recipient(Protocol):
     def on_queued(self, position: int, /) -> None: ...
 
     def on_wait_details(self, details: WaitDetails, /) -> None: ...
@@ -83,7 +83,7 @@ class Observer(Protocol):
     def on_unlocked(self, error: Error | None, /) -> None: ...
 
 
-class ChainObserver(Protocol):
+class ChainRecipient(Protocol):
     """A ticket's link to its chain, until the chain settles. See `_chain`."""
 
     # The preceding request. The server executes this request only if it grants
@@ -139,7 +139,7 @@ class KnownEnd(NamedTuple):
 class Ticket:
     """The state of one lock request, from the `lock` call until it has ended."""
 
-    observer: Observer
+    recipient: Recipient
     key: str
     request: _messages.LockRequest
     # The requested lease duration.
@@ -178,7 +178,7 @@ class Ticket:
     previous_outcome: Outcome = _NO_OUTCOME
     slot: int | None = None
     members: tuple[str, ...] = ()
-    # The details last reported to the observer. The server resends them with every
+    # The details last reported to the recipient. The server resends them with every
     # queue position.
     wait_details: WaitDetails = WaitDetails()
     # The lock is guaranteed to be held until `deadline`. On the server, the lease
@@ -188,7 +188,7 @@ class Ticket:
     # When `max_hold` or a revocation ends the hold. Tracked only if `is_for_work`.
     hold_end: float = math.inf
     # The end whose margin starts first, and when it does. `stop_at` is infinite again
-    # once the observer has been told, which sets `is_near_end`.
+    # once the recipient has been told, which sets `is_near_end`.
     known_end: KnownEnd | None = None
     stop_at: float = math.inf
     is_near_end: bool = False
@@ -216,7 +216,7 @@ class Ticket:
     # The other locks that the caller holds, innermost first. Cleared once this one is
     # held.
     enclosing: Sequence[Ticket] = ()
-    chained: ChainObserver | None = None
+    chained: ChainRecipient | None = None
 
     def start_again(self) -> None:
         """Resets the ticket to a new request with a fresh request ID."""
