@@ -29,6 +29,7 @@ pub fn run(folder: &Path) -> Result<(), Box<dyn Error>> {
         .codec_path("crate::codec::Codec")
         // Few events have these fields, and they would make all of them larger.
         .boxed("wait_details")
+        .boxed("Queued.holder")
         .boxed("Refused.freeze")
         .boxed("LockInfo.freeze")
         .boxed("Refused.winner")

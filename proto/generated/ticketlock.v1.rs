@@ -246,7 +246,7 @@ pub mod lock_response {
     }
 }
 /// The request is waiting in the queue. The client does not hold the lock yet.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Queued {
     /// The number that identifies this request, for example in `GetLock` and `CancelTicket`. Later requests get higher
     /// numbers within the same shard (see `WatchLocksResponse`).
@@ -265,6 +265,10 @@ pub struct Queued {
     /// The reason for the wait.
     #[prost(enumeration = "WaitReason", tag = "5")]
     pub reason: i32,
+    /// The key's oldest current holder, if it has one. Use it to explain a wait that your own deadline ends, but note that
+    /// the lock may have changed hands since this event. Its `owner` and `metadata` are empty if you may not inspect the key.
+    #[prost(message, optional, boxed, tag = "6")]
+    pub holder: ::core::option::Option<::prost::alloc::boxed::Box<Holder>>,
 }
 /// The lock was granted to this request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -331,7 +335,7 @@ pub struct Refused {
     pub reason: i32,
     /// What caused the refusal. It depends on `reason`:
     ///
-    /// - WOULD_WAIT: what blocks the key, such as its holder.
+    /// - WOULD_WAIT or WAIT_TIMEOUT: what blocks the key, such as its holder.
     /// - REVOKED or REPLACED: who removed the request from the queue.
     /// - DEADLOCK: the owners that would wait for each other.
     #[prost(message, optional, tag = "2")]
@@ -2268,7 +2272,8 @@ pub struct SessionResponse {
     #[prost(message, optional, tag = "6")]
     pub server_draining: ::core::option::Option<ServerDraining>,
     /// True if one of your requests is next in its queue, and can get a final grant only if the server hears from you first.
-    /// Set only with `Hello.accepts_turn_notices`. It does not promise a grant.
+    /// Set only with `Hello.accepts_turn_notices`. It does not promise a grant. While the request keeps waiting, the server
+    /// repeats the notice 10 ms after each answer, for up to 0.5 s.
     ///
     /// Answer immediately with your next `SessionRequest`, and record its send time for `SessionEvent.as_of`. If you have
     /// nothing else to send, set only `number` and `seen`; the server does not respond to such a message. Do not answer if

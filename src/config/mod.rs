@@ -63,6 +63,8 @@ pub struct ServerConfig {
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
     /// leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
+    /// Holds and waits that last longer are logged when they end. Default: 1 s.
+    pub log_slower_than: Duration,
     /// The keys of the jobs that have to succeed regularly, when the server starts. They are overdue after 25 hours
     /// without a success. Default: none.
     pub monitored_jobs: Vec<String>,
@@ -124,6 +126,7 @@ impl Default for ServerConfig {
             monitored_prefixes: Vec::new(),
             runs: RunLimits::default(),
             permanent_prefixes: Vec::new(),
+            log_slower_than: Duration::from_secs(1),
             monitored_jobs: Vec::new(),
             overdue_after: BTreeMap::new(),
         }

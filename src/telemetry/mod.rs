@@ -13,6 +13,7 @@ mod outage_log;
 mod prefix_tree;
 mod prefixes;
 mod recorder;
+mod slow_log;
 pub(crate) mod statistics;
 pub(crate) mod warning_log;
 
@@ -39,6 +40,7 @@ use observer::{Handoffs, LogLimit};
 use outage_log::{Logging, RefusalSummary, ShardOutage};
 use prefixes::PrefixMetrics;
 use recorder::Recorder;
+use slow_log::SlowLog;
 use statistics::Statistics;
 
 /// A zero-duration commit with fewer changes than this only increments a counter, which is added to the histograms when
@@ -115,6 +117,7 @@ pub struct Telemetry {
     /// Bound: the rate of log lines about authentication and authorization failures. They have their own limit, so that
     /// rejections during an overload cannot crowd them out.
     denials_log: LogLimit,
+    slow_log: SlowLog,
     refusal_summary: RefusalSummary,
     shard_outage: ShardOutage,
 }
@@ -167,6 +170,7 @@ impl Telemetry {
             recent_ids_log: LogLimit::default(),
             refusals_log: LogLimit::default(),
             denials_log: LogLimit::default(),
+            slow_log: SlowLog::new(clock, config),
             refusal_summary: RefusalSummary::default(),
             shard_outage: ShardOutage::default(),
             recorder,

@@ -25,6 +25,7 @@ impl Observer for Telemetry {
             self.count_key_event(shard, key_event, arrived);
         }
         self.statistics.key_changed(key_event);
+        self.slow_log.key_changed(key_event);
         if let Some(finished) = &key_event.finished {
             for run in &finished.forgotten_ids {
                 self.id_forgotten(run, run.is_recent_at(finished.run.unix_seconds));
@@ -265,7 +266,9 @@ impl Telemetry {
                     .increment(1);
                 self.handoffs.remove(shard, key_event.ticket);
             }
-            KeyEventKind::Left { refused, was_frozen } => {
+            KeyEventKind::Left {
+                refused, was_frozen, ..
+            } => {
                 self.count_refusal(key_event.spec.mode, refused);
                 self.prefixes
                     .count_refusal(&key_event.spec.key, refused.reason, *was_frozen);
@@ -368,6 +371,6 @@ fn lost_label(reason: &LostReason) -> &'static str {
     }
 }
 
-fn millis(span: Duration) -> u64 {
+pub(super) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

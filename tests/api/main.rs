@@ -5,6 +5,7 @@
 
 mod access;
 mod admin_socket;
+mod blockers;
 mod chains;
 mod control;
 mod cycles;

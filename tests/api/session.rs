@@ -3,12 +3,14 @@
 #![expect(clippy::indexing_slicing, reason = "tests")]
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use test_support::calls::{LockClient, hold, proto_duration, request, unlock};
+use test_support::calls::{LockClient, hold, lock, proto_duration, queued, request, unlock};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
-use test_support::wait::{outlast, wait_until_async};
+use test_support::wait::{outlast, outlast_async, wait_until_async};
 use ticketlock::internals::status::ErrorReason;
+use ticketlock_core::session::TURN_NOTICE_PERIOD;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;
@@ -50,10 +52,7 @@ async fn a_lock_and_its_unlock() {
 /// Goal: a session that has asked for patience keeps its grant while that of another session, which came later, is withdrawn.
 #[tokio::test]
 async fn a_session_can_ask_for_more_time_to_acknowledge() {
-    let server = start_server(config(|config| {
-        config.core.ack_timeout = std::time::Duration::from_millis(50)
-    }))
-    .await;
+    let server = start_server(config(|config| config.core.ack_timeout = Duration::from_millis(50))).await;
     let mut locks = server.locks().await;
     let hello = v1::Hello {
         owner: "busy".into(),
@@ -83,7 +82,7 @@ async fn a_session_can_ask_for_more_time_to_acknowledge() {
     assert!(matches!(busy.next_event().await, (2, _, Event::Renew(it)) if it.status() == v1::RenewStatus::Renewed));
 }
 
-/// Goal: only a session that opts in gets a turn notice. Released clients and stubs get the same messages as before.
+/// Goal: only a session that opts in gets a turn notice.
 #[tokio::test]
 async fn turn_notices_are_opt_in() {
     for accepts_turn_notices in [false, true] {
@@ -104,7 +103,7 @@ async fn turn_notices_are_opt_in() {
             assert!(matches!(session.next_event().await, (1, _, Event::Queued(_))));
         }
 
-        outlast(std::time::Duration::from_millis(1_010));
+        outlast(Duration::from_millis(1_010));
         locks.unlock(unlock("k", "holder", token)).await.expect("answered");
         let (_, granted) = first.next_grant(1).await;
         if accepts_turn_notices {
@@ -129,12 +128,57 @@ async fn turn_notices_are_opt_in() {
     }
 }
 
+/// Goal: the server repeats a turn notice after each answer, so that a grant after a long hold is final. It stops when
+/// the request is granted, or after half a second.
+#[tokio::test]
+async fn turn_notices_are_repeated() {
+    const IDLE: Duration = Duration::from_millis(30);
+    for is_granted in [false, true] {
+        let (_server, mut locks) = server().await;
+        let (_holding, token) = hold(&mut locks, "k", "holder").await;
+        let mut ahead = lock(&mut locks, request("k", "ahead")).await.expect("accepted");
+        queued(&mut ahead).await;
+        let hello = v1::Hello {
+            owner: "waiter".into(),
+            accepts_final_grants: true,
+            accepts_turn_notices: true,
+            ..v1::Hello::default()
+        };
+        let mut session = TestSession::open_with(&mut locks, hello).await;
+        session.send_calls([(1, lock_call("k"))]);
+        assert!(matches!(session.next_event().await, (1, _, Event::Queued(_))));
+
+        outlast_async(IDLE).await;
+        drop(ahead);
+        let mut last_sent = 2;
+        for _ in 0..3 {
+            let message = session.next_message().await.expect("no error").expect("a message");
+            assert!(message.turn_notice && message.seen == last_sent, "{message:?}");
+            if last_sent < 4 {
+                last_sent = session.send_calls([]);
+            }
+        }
+
+        if is_granted {
+            locks.unlock(unlock("k", "holder", token)).await.expect("answered");
+            session.next_grant(1).await;
+        } else {
+            outlast_async(TURN_NOTICE_PERIOD).await;
+        }
+        session.send_calls([]);
+        outlast_async(IDLE).await;
+        session.send_heartbeat();
+        let message = session.next_message().await.expect("no error").expect("a message");
+        assert!(message.heartbeat.is_some() && !message.turn_notice, "{message:?}");
+    }
+}
+
 /// Goal: after a wait, a session must acknowledge its grant. If it does not, it loses the lock after the ack timeout, and the
 /// next waiter gets it.
 #[tokio::test]
 async fn grants_after_a_wait_must_be_acknowledged() {
     let server = start_server(config(|config| {
-        config.core.ack_timeout = std::time::Duration::from_millis(200);
+        config.core.ack_timeout = Duration::from_millis(200);
     }))
     .await;
     let mut locks = server.locks().await;

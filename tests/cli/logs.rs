@@ -8,6 +8,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{ChildStderr, Stdio};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::cli_server::{ServerProcess, exit_code};
@@ -264,4 +265,50 @@ fn the_log_names_the_web_page() {
 
     let mut server = LoggingServer::start_with("memory:", &["--advertise=https://locks.test:8476"]);
     assert_eq!(server.wait_for("web UI available")["url"], "https://locks.test:8476/");
+}
+
+/// Goal: a slow hold and the waits behind it are logged when they end, without the command. Fast locks, jobs, manual
+/// holds and permanent keys are not.
+#[tokio::test]
+async fn slow_holds_and_waits_are_logged() {
+    const THRESHOLD: Duration = Duration::from_millis(300);
+    let options = ["--log-slower-than=300ms", "--permanent-prefixes=leader/"];
+    let mut server = LoggingServer::start_with("memory:", &options);
+    let address = server.process.endpoint.trim_start_matches("http://");
+    let address = address.parse().expect("an address");
+    let (slow, victim) = (connect(address, "slow").await, connect(address, "victim").await);
+
+    server.run(&["hold", "manual", "--for=1h", "--reason=test"]);
+    let leader = slow.lock("leader/a").await.expect("free");
+    let job = slow.lock("job").record_run().await.expect("free");
+    let request = slow.lock("k").metadata("traceparent", "00-ab-cd-01");
+    let guard = request.metadata("command", "psql secret").await.expect("free");
+    let token = guard.fencing_token();
+    let patient = tokio::spawn(victim.lock("k").into_future());
+    wait_for_lock(&slow, "k", |lock| lock.waiters.len() == 1).await;
+
+    let exempt = [victim.lock("leader/a"), victim.lock("job").record_run()];
+    let waits = exempt.into_iter().chain([victim.lock("k")]);
+    let results = join_all(waits.map(|request| request.wait(2 * THRESHOLD).into_future())).await;
+    assert!(results.iter().all(Result::is_err));
+    server.run(&["release", "manual", "--reason=test"]);
+    drop((leader, job, victim.lock("fast").await.expect("free")));
+    guard.unlock(Outcome::success()).await.expect("released");
+    let _next = patient.await.expect("no panic").expect("granted");
+
+    let timed_out = server.wait_for("slow ");
+    let released = server.wait_for("slow ");
+    let granted = server.wait_for("slow ");
+    for (line, message, owner, duration) in [
+        (&timed_out, "slow wait", "victim", "waited_ms"),
+        (&released, "slow hold", "slow", "held_ms"),
+        (&granted, "slow wait", "victim", "waited_ms"),
+    ] {
+        assert_eq!([&line["message"], &line["key"], &line["owner"]], [message, "k", owner]);
+        assert!(line[duration].as_u64().is_some_and(|ms| ms >= 600), "{line}");
+    }
+    assert_eq!([&timed_out["result"], &granted["result"]], ["wait_timeout", "granted"]);
+    assert_eq!([&timed_out["holder_token"], &released["token"]], [token; 2]);
+    let metadata = released["metadata"].as_str().expect("text");
+    assert!(metadata.contains("traceparent=00-ab-cd-01") && !metadata.contains("secret"));
 }

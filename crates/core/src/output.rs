@@ -225,6 +225,8 @@ pub struct Queued {
     pub reason: WaitReason,
     /// The key's latest promotion since the ticket joined the queue, which may be its own (Q7).
     pub promotion: Option<Arc<Promotion>>,
+    /// The key's oldest holder.
+    pub holder: Option<Box<HolderView>>,
 }
 
 /// The reason why a ticket is waiting.
@@ -272,7 +274,7 @@ pub struct Granted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     pub reason: RefusedReason,
-    /// Set for `WouldWait` and `Deadlock`. It is not persisted, so a retry may not get it.
+    /// Set for `WouldWait`, `WaitTimeout` and `Deadlock`. It is not persisted, so a retry may not get it.
     pub obstacle: Option<Obstacle>,
     pub cause: Option<Arc<Cause>>,
 }
@@ -415,6 +417,8 @@ pub struct KeyEvent {
     pub token: Option<Token>,
     /// The length of the queue after this event.
     pub waiters: u64,
+    /// True if the request is a job (R1).
+    pub is_job: bool,
     /// Set if the event ends the hold of a job (R1).
     pub finished: Option<Arc<FinishedRun>>,
 }
@@ -457,6 +461,8 @@ pub enum KeyEventKind {
     /// A ticket has left the queue without a grant.
     Left {
         refused: Refused,
+        /// The time in the queue.
+        waited: Duration,
         /// True if a freeze blocked the ticket at that time (F1).
         was_frozen: bool,
     },

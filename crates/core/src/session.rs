@@ -1,8 +1,13 @@
 //! The state of a client session that the locking rules need (rules Q2, G9, G10).
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use core::time::Duration;
 
 use crate::types::Time;
+
+/// How long a session repeats a turn notice while its request keeps waiting (G9). After a longer hold, one more round
+/// trip for the handoff hardly matters.
+pub const TURN_NOTICE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A client's session: one stream that multiplexes many requests. The requests all share this value, so that a client
 /// message does not have to visit each request's shard. The locking rules treat it as an input, like the current time,

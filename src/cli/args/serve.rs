@@ -171,6 +171,16 @@ pub struct ServeArgs {
     /// excluded from the alerts for long holds, long waits, and failed or stopped jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
+    /// Log `slow hold` or `slow wait` when a hold or wait ends that lasted longer than this. Jobs, manual holds and keys
+    /// under `--permanent-prefixes` are exempt.
+    #[arg(
+        long,
+        env = "TICKETLOCK_LOG_SLOWER_THAN",
+        value_name = "DURATION",
+        default_value = "1s"
+    )]
+    #[arg(value_parser = parse_positive)]
+    pub log_slower_than: Duration,
     /// Comma-separated keys of jobs that must succeed regularly. After 25 hours without a success, the metrics, the web
     /// UI and `show` report the job as overdue.
     #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY", value_delimiter = ',', value_parser = parse_job_key)]

@@ -325,6 +325,7 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         name: args.name.clone().unwrap_or_default(),
         monitored_prefixes: args.monitored_prefixes.clone(),
         permanent_prefixes: args.permanent_prefixes.clone(),
+        log_slower_than: args.log_slower_than,
         monitored_jobs: args.monitored_jobs.clone(),
         overdue_after: args.overdue_after.iter().cloned().collect(),
         runs: run_limits(args),

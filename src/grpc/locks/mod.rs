@@ -10,3 +10,4 @@ mod session_reader;
 pub mod session_responses;
 mod standby_gate;
 pub mod streams;
+mod turn_notices;

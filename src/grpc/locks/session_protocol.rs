@@ -17,6 +17,7 @@ use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ}
 use super::scope;
 use super::session_responses::{self, ResponseBuffer};
 use super::streams::CountedStream;
+use super::turn_notices::TurnNotices;
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::{requests, responses};
@@ -53,6 +54,7 @@ pub(super) struct Protocol {
     items: Vec<(u64, StreamItem)>,
     /// The call whose latency is being sampled. Only one is timed at a time, because timing every call is too slow.
     measured: Option<MeasuredCall>,
+    turn_notices: TurnNotices,
 }
 
 struct MeasuredCall {
@@ -96,6 +98,7 @@ impl Protocol {
             identity: None,
             items: Vec::new(),
             measured: None,
+            turn_notices: TurnNotices::default(),
         }
     }
 
@@ -130,7 +133,11 @@ impl Protocol {
         self.session.received(message.number);
         match (&message.hello, &self.identity) {
             (Some(hello), None) => self.welcome(hello)?,
-            (None, Some(identity)) => identity.session.hear(self.service.clock().now()),
+            (None, Some(identity)) => {
+                let now = self.service.clock().now();
+                identity.session.hear(now);
+                self.turn_notices.hear(now);
+            }
             (Some(_), Some(_)) => return invalid("only allowed in the first message"),
             (None, None) => return invalid("required in the first message"),
         }
@@ -309,7 +316,7 @@ impl Protocol {
     }
 
     /// Moves all new events into the buffer. An error ends the session.
-    pub(super) fn collect_events(&mut self, context: &Context<'_>) -> Result<(), ApiError> {
+    pub(super) fn collect_events(&mut self, context: &mut Context<'_>) -> Result<(), ApiError> {
         let mut items = std::mem::take(&mut self.items);
         let polled = self.session.poll_unread(context, &mut items);
         for (id, item) in &mut items {
@@ -318,6 +325,11 @@ impl Protocol {
         items.clear();
         items.shrink_to(ITEMS_CAPACITY_MAX);
         self.items = items;
+
+        let is_waiting = |call| self.session.is_waiting(call);
+        if self.turn_notices.poll_due(context, self.service.clock(), is_waiting) {
+            self.buffer.message_mut().turn_notice = true;
+        }
 
         // Order: after `poll_unread` has collected the finished replies. Any reads that still use the budget are then
         // waiting for the store, not for a slow client.
@@ -388,7 +400,10 @@ impl Protocol {
             }
 
             StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(std::mem::take(result)),
-            StreamItem::TurnNotice => self.buffer.message_mut().turn_notice = true,
+            StreamItem::TurnNotice => {
+                self.turn_notices.start(id, self.service.clock().now());
+                self.buffer.message_mut().turn_notice = true;
+            }
             StreamItem::Draining(left) => self.buffer.set_draining(*left),
 
             StreamItem::Refused(error)

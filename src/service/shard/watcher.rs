@@ -307,6 +307,7 @@ mod tests {
             ticket: TicketId(1),
             token: None,
             waiters: 1,
+            is_job: false,
             finished: None,
         };
         watcher.key_changed(0, HistoryPosition::default(), &key_event);

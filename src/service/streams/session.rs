@@ -140,6 +140,11 @@ impl Session {
         self.locks.contains_key(&call)
     }
 
+    /// True if `call` is the ID of a lock request that has neither been granted nor ended.
+    pub(crate) fn is_waiting(&self, call: u64) -> bool {
+        self.locks.get(&call).is_some_and(|lock| !lock.is_holding)
+    }
+
     /// Requests a lock, or attaches to an earlier request with the same request ID. All of the lock's events are tagged
     /// with `call`.
     pub fn lock(&mut self, kind: StreamKind, call: u64, mut request: LockRequest) {

@@ -72,8 +72,9 @@
 //!
 //! A session can opt in to *turn notices*, which ask its client for a message. When a ticket first becomes the next
 //! waiter for a held key, it gets a notice if its grant would be final only with such a message. Its turn is expected
-//! after the key's mean hold time, divided by the number of holders for a semaphore. It gets no notice if that wait is
-//! over five times the allowed idle time, if its session holds the key, or during a freeze or a pause.
+//! after the key's mean hold time, divided by the number of holders for a semaphore. It gets no notice if that wait
+//! exceeds the allowed idle time by over 0.5 s, if its session holds the key, or during a freeze or a pause. The caller
+//! repeats the notice for those 0.5 s.
 //!
 //! ## Leases and timeouts
 //!
@@ -593,6 +594,7 @@ impl Shard {
             ticket: ticket.id,
             token: ticket.token(),
             waiters: key.queue.len(),
+            is_job: ticket.job.is_some(),
             finished: None,
         }));
     }

@@ -8,7 +8,7 @@ use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::{Effect, Event, Step};
 use ticketlock_core::record::Records;
 use ticketlock_core::recovery::Recovery;
-use ticketlock_core::session::ClientSession;
+use ticketlock_core::session::{ClientSession, TURN_NOTICE_PERIOD};
 use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, RequestId, Stream, StreamId, StreamKind, Time};
 use ticketlock_core::{Config, Shard};
 
@@ -141,8 +141,8 @@ fn a_waiter_that_will_still_be_responsive_gets_no_notice() {
 #[test]
 fn a_waiter_behind_long_holds_gets_no_notice() {
     let notified_after = |hold| Key::with_requests(3, |_, _| {}).unlock_after(hold, 0).notified;
-    assert_eq!(notified_after(IDLE_MAX * 5), [2]);
-    assert_eq!(notified_after(IDLE_MAX * 5 + MOMENT), []);
+    assert_eq!(notified_after(TURN_NOTICE_PERIOD + IDLE_MAX), [2]);
+    assert_eq!(notified_after(TURN_NOTICE_PERIOD + IDLE_MAX + MOMENT), []);
 }
 
 #[test]

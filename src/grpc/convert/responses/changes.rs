@@ -55,10 +55,10 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
         KeyEventKind::Released { outcome: stated, .. } => reported = Some(outcome(stated.clone())),
         KeyEventKind::Lost { reason, .. } => loss = Some(lost(key_event.token.unwrap_or_default(), reason)),
         KeyEventKind::Left { refused: left, .. } => {
-            // The recipient may inspect this key, so nothing about it needs hiding. A deadlock cycle also names other
-            // keys, so omit it.
-            let without_cycle = Refused::because(left.reason, left.cause.clone());
-            refused = Some(refusal(&without_cycle, &Caller::default()));
+            // The recipient may inspect this key, so nothing about it needs hiding. Omit the obstacle, because a
+            // deadlock cycle also names other keys.
+            let without_obstacle = Refused::because(left.reason, left.cause.clone());
+            refused = Some(refusal(&without_obstacle, &Caller::default()));
         }
         KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
     }
@@ -130,8 +130,8 @@ pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryRespons
     full_history(without_jobs, bytes_max)
 }
 
-/// Converts a finished hold or wait to the event that watchers received when it ended, apart from the waiter count and
-/// the blocking holder or waiter, which the history does not keep.
+/// Converts a finished hold or wait to the event that watchers received when it ended, apart from the waiter count,
+/// which the history does not keep.
 fn past_event(ended: HistoryEvent) -> v1::PastEvent {
     let HistoryEvent { past, recorded } = ended;
     let held = past.end.lasted;
@@ -143,6 +143,7 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         Some(EndReason::Lost(reason)) => KeyEventKind::Lost { reason, held },
         Some(EndReason::Refused(reason)) => KeyEventKind::Left {
             refused: Refused::because(reason, past.cause),
+            waited: held,
             was_frozen: false,
         },
     };
@@ -152,6 +153,7 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         ticket: past.ticket,
         token: past.token,
         waiters: 0,
+        is_job: recorded.is_some(),
         finished: None,
     };
 

@@ -12,7 +12,7 @@ use ticketlock_proto::v1::try_lock_response::Result as TryResult;
 
 use super::control::{freeze, promotion};
 use super::fields::{duration_field, lost, outcome};
-use super::refusals::refusal;
+use super::refusals::{refusal, visible_holder};
 use crate::access::{Caller, Permission};
 use crate::service::LockUpdate;
 
@@ -59,7 +59,7 @@ pub(in crate::grpc) fn try_result(reply: TryReply, caller: &Caller) -> TryResult
 
 fn lock_event(event: Event, caller: &Caller) -> Option<LockEvent> {
     Some(match event {
-        Event::Queued(place) => LockEvent::Queued(queued(&place)),
+        Event::Queued(place) => LockEvent::Queued(queued(&place, caller)),
         Event::Granted(grant) => LockEvent::Granted(granted(&grant)),
         Event::Contended { waiters } => LockEvent::Contended(v1::Contended { waiters }),
         Event::Expiring { left } => LockEvent::Expiring(v1::Expiring {
@@ -77,7 +77,7 @@ fn lock_event(event: Event, caller: &Caller) -> Option<LockEvent> {
 #[inline]
 fn call_event(event: &Event, caller: &Caller) -> Option<CallEvent> {
     Some(match event {
-        Event::Queued(place) => CallEvent::Queued(queued(place)),
+        Event::Queued(place) => CallEvent::Queued(queued(place, caller)),
         Event::Granted(grant) => CallEvent::Granted(granted(grant)),
         Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters: *waiters }),
         Event::Expiring { left } => CallEvent::Expiring(v1::Expiring {
@@ -93,7 +93,7 @@ fn call_event(event: &Event, caller: &Caller) -> Option<CallEvent> {
     })
 }
 
-fn queued(place: &Queued) -> v1::Queued {
+fn queued(place: &Queued, caller: &Caller) -> v1::Queued {
     let reason = match place.reason {
         WaitReason::Held => v1::WaitReason::Held,
         WaitReason::Queue => v1::WaitReason::Queue,
@@ -107,6 +107,7 @@ fn queued(place: &Queued) -> v1::Queued {
         holders: place.holders,
         eta: place.eta.and_then(duration_field),
         reason: reason.into(),
+        holder: place.holder.as_ref().map(|view| Box::new(visible_holder(view, caller))),
     }
 }
 

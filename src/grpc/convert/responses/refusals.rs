@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::deadlock::DeadlockStep;
-use ticketlock_core::output::{Obstacle, Refused};
+use ticketlock_core::output::{HolderView, Obstacle, Refused};
 use ticketlock_core::types::{LockSpec, RefusedReason};
 use ticketlock_proto::v1;
 
@@ -81,22 +81,29 @@ fn operator(by: &str, message: String) -> v1::Obstacle {
     v1::Obstacle { kind: Some(kind) }
 }
 
+/// Converts the holder that a request waits for, hiding its identity if the caller may not inspect the key.
+pub(super) fn visible_holder(view: &HolderView, caller: &Caller) -> v1::Holder {
+    match caller.check(Permission::Inspect, &view.spec.key) {
+        Ok(()) => holder(view),
+        Err(_) => v1::Holder {
+            owner: String::new(),
+            metadata: HashMap::new(),
+            ..holder(view)
+        },
+    }
+}
+
 /// Converts the obstacle that blocks a request, hiding what the caller may not inspect.
 fn visible_obstacle(obstacle: Obstacle, caller: &Caller) -> v1::Obstacle {
     use v1::obstacle::Kind;
     let is_hidden = |spec: &LockSpec| caller.check(Permission::Inspect, &spec.key).is_err();
     let kind = match obstacle {
-        Obstacle::Holder(view) if is_hidden(&view.spec) => Kind::Holder(v1::Holder {
-            owner: String::new(),
-            metadata: HashMap::new(),
-            ..holder(&view)
-        }),
+        Obstacle::Holder(view) => Kind::Holder(visible_holder(&view, caller)),
         Obstacle::Waiter(view) if is_hidden(&view.spec) => Kind::Waiter(v1::Waiter {
             owner: String::new(),
             metadata: HashMap::new(),
             ..waiter(&view)
         }),
-        Obstacle::Holder(view) => Kind::Holder(holder(&view)),
         Obstacle::Waiter(view) => Kind::Waiter(waiter(&view)),
         Obstacle::LockDelay { left } => Kind::LockDelayLeft(proto_duration(left)),
         Obstacle::Operator { by, message } => return operator(&by, message.to_string()),

@@ -3,6 +3,7 @@
 
 use core::time::Duration;
 
+use crate::session::TURN_NOTICE_PERIOD;
 use crate::shard::Shard;
 use crate::shard::rules::additional_permits::RECENTLY_ACTIVE_DIVISOR;
 use crate::shard::state::ack::{Ack, AckConditions};
@@ -13,9 +14,6 @@ use crate::types::{OnDisconnect, StreamKind, Time};
 const PRESUMED_ACK_MAX: Duration = Duration::from_secs(60);
 /// If a final grant could block its key for longer than this, the session must meet a stricter idle time limit (G9).
 const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
-/// An expected wait is an average, and includes a commit and a round trip that pass before the client's message arrives.
-/// That message can therefore be recent enough even if the expected wait is several times the allowed idle time.
-const WAIT_TOLERANCE: u32 = 5;
 
 impl Shard {
     /// Returns the acknowledgment state for a grant made to this waiter at `now`.
@@ -24,11 +22,11 @@ impl Shard {
         Ack::for_grant(self.ack_conditions(index, now), now.after(self.config.ack_timeout))
     }
 
-    /// Returns true if a grant made after `wait` would be final if the session sent a message now, but not otherwise.
-    /// The session must accept final grants.
+    /// Returns true if a grant made after `wait` would be final if the session answered its turn notices, but not
+    /// otherwise. The session must accept final grants.
     pub(super) fn final_grant_depends_on_message(&self, index: TicketIndex, now: Time, wait: Duration) -> bool {
         let idle_time_max = self.tickets[index].idle_time_max(self.config.ack_timeout);
-        if wait > idle_time_max * WAIT_TOLERANCE {
+        if wait > TURN_NOTICE_PERIOD + idle_time_max {
             return false;
         }
 

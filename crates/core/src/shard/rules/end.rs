@@ -378,14 +378,16 @@ impl Shard {
         }
 
         self.keys[key].queue.remove(&mut self.tickets, index);
+        let waited = step.now.since(self.tickets[index].wait.since);
         let left = KeyEventKind::Left {
             refused: refused.clone(),
+            waited,
             was_frozen: self.blocking_freeze(index).is_some(),
         };
         self.publish(index, left, step);
 
         let end = TicketEnd {
-            lasted: step.now.since(self.tickets[index].wait.since),
+            lasted: waited,
             reason: Some(EndReason::Refused(reason)),
             outcome: Outcome::default(),
         };

@@ -194,7 +194,18 @@ impl Shard {
                 message: message.into(),
             });
         }
+        self.obstacle_on_key(name, mode, now)
+    }
 
+    /// Returns the holder, lock delay, pool or earlier waiter that blocks a queued request.
+    pub(crate) fn obstacle_of_waiter(&self, index: TicketIndex, now: Time) -> Option<Obstacle> {
+        let ticket = &self.tickets[index];
+        let obstacle = self.obstacle_on_key(&ticket.spec.key, ticket.spec.mode, now);
+        obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::Waiter(first) if first.ticket == ticket.id))
+    }
+
+    /// Like `find_obstacle`, but ignores freezes and grant pauses.
+    fn obstacle_on_key(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
         let key = self.find_key(name).map(|index| &self.keys[index]);
         let occupied = key.map(|key| key.occupied).unwrap_or_default();
         if !self.admits(name, occupied, mode) {
@@ -263,6 +274,10 @@ impl Shard {
             eta,
             reason,
             promotion: promotion.filter(|promotion| promotion.number > ticket.id.0).cloned(),
+            holder: key
+                .holders
+                .head()
+                .map(|first| Box::new(self.holder_view(first, self.now))),
         }
     }
 

@@ -114,7 +114,12 @@ impl Shard {
                 .frozen_cause(&ticket.spec.key)
                 .filter(|_| ticket.promotion.is_none())
                 .or_else(|| self.paused_cause());
-            self.end_wait_because(index, Refused::because(RefusedReason::WaitTimeout, cause), step);
+            let refused = Refused {
+                reason: RefusedReason::WaitTimeout,
+                obstacle: self.obstacle_of_waiter(index, now).filter(|_| cause.is_none()),
+                cause,
+            };
+            self.end_wait_because(index, refused, step);
         } else if is_dropped_at_turn || ticket.leaves_queue_at() <= now || ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, step);
         } else {
