@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// hold is one ticket and the Locks that share it: the original acquisition and its re-entries. It implements observer for the ticket.
+// hold is one ticket and the Locks that share it: the original acquisition and its re-entries. It implements recipient for the ticket.
 type hold struct {
 	client     *Client
 	connection *connection

@@ -55,7 +55,7 @@ func (s *session) chainRoom() int {
 	return room
 }
 
-// lockChain is like lock, but sends the tickets as one chain. Their observers receive the grants in the order of tickets. A caller that
+// lockChain is like lock, but sends the tickets as one chain. Their recipients receive the grants in the order of tickets. A caller that
 // cancels one of the tickets must cancel all that are still waiting.
 func (s *session) lockChain(tickets []*ticket) *chain {
 	ch := &chain{session: s}
@@ -181,8 +181,8 @@ func (m *chainedRequest) replayAnswer(now time.Duration) {
 	m.chain.session.onLockEvent(m.ticket, m.call, m.events[0], now)
 }
 
-// handOver hands the lock to the observer and returns true if it was granted immediately and enough of its lease is left. Otherwise, the
-// observer is not notified.
+// handOver hands the lock to the recipient and returns true if it was granted immediately and enough of its lease is left. Otherwise, the
+// recipient is not notified.
 func (m *chainedRequest) handOver(now time.Duration) bool {
 	if m.call == nil || m.hasEnded || m.events[0].GetGranted() == nil {
 		return false
@@ -219,7 +219,7 @@ func (ch *chain) cancel(t *ticket, now time.Duration) {
 	}
 	s := ch.session
 	old := *t
-	old.observer = cancelObserver{observer: t.observer, chain: ch}
+	old.recipient = cancelRecipient{recipient: t.recipient, chain: ch}
 	old.forgetUnconfirmedGrant()
 	s.leaveStream(t)
 
@@ -231,14 +231,14 @@ func (ch *chain) cancel(t *ticket, now time.Duration) {
 	s.unlock(&old, nil, now)
 }
 
-// cancelObserver is the observer of a cancelled chained request. It reports the result of the cancellation to the chain instead of the
+// cancelRecipient is the recipient of a cancelled chained request. It reports the result of the cancellation to the chain instead of the
 // caller.
-type cancelObserver struct {
-	observer
+type cancelRecipient struct {
+	recipient
 	chain *chain
 }
 
-func (g cancelObserver) onEnded(err error) {
+func (g cancelRecipient) onEnded(err error) {
 	ch := g.chain
 	if !ch.retry.isWanted() {
 		return

@@ -63,7 +63,7 @@ func (m *chainOfThree) grant(calls ...*pb.SessionCall) {
 	}
 }
 
-// checkTold checks the notifications that each request's observer has received since the last check.
+// checkTold checks the notifications that each request's recipient has received since the last check.
 func (m *chainOfThree) checkTold(want ...string) {
 	m.t.Helper()
 	var got []string

@@ -215,7 +215,7 @@ func (s *session) checkTimeout(c *call) {
 		c.finish(nil, s.withLookup(c.failure))
 	} else if c.kind == unlockCall && c.ticket.phase == unlocking {
 		c.unservedSince = s.runTime
-		c.ticket.observer.onUnlockOverdue()
+		c.ticket.recipient.onUnlockOverdue()
 	}
 }
 
@@ -231,7 +231,7 @@ func (s *session) failCall(c *call, err *Error) {
 		s.outbox.add(c)
 	default:
 		s.detach(t)
-		t.observer.onEnded(err)
+		t.recipient.onEnded(err)
 	}
 }
 
@@ -259,7 +259,7 @@ func (s *session) failRequest(t *ticket, err error, now time.Duration) {
 		t.inChain.chain.fail(err, now)
 		return
 	}
-	t.observer.onAnswer(err)
+	t.recipient.onAnswer(err)
 	s.unlock(t, nil, now)
 }
 

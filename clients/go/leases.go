@@ -235,11 +235,11 @@ func (s *session) giveUp(t *ticket, now time.Duration) {
 	}
 
 	if t.options.NoAutoRenew {
-		t.observer.onEnded(t.expired("was lost: the lease expired, and automatic renewal is off"))
+		t.recipient.onEnded(t.expired("was lost: the lease expired, and automatic renewal is off"))
 	} else if t.stall.length > 0 {
-		t.observer.onEnded(t.expired("was lost: the lease could not be renewed in time"))
+		t.recipient.onEnded(t.expired("was lost: the lease could not be renewed in time"))
 	} else {
-		t.observer.onEnded(t.expired("was lost: the lease could not be renewed in time: " + s.withLookup(s.problem).Error()))
+		t.recipient.onEnded(t.expired("was lost: the lease could not be renewed in time: " + s.withLookup(s.problem).Error()))
 	}
 	s.outbox.addLater(t.abandonment(), t.leaseEnd)
 }

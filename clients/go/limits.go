@@ -12,7 +12,7 @@ type limit struct {
 	// The length of the margin that starts at stopAt, and the error for the callback.
 	margin time.Duration
 	notice *Error
-	// The observer has received the notice.
+	// The recipient has received the notice.
 	isAnnounced bool
 }
 
@@ -55,6 +55,6 @@ func (t *ticket) announcementAt() time.Duration {
 func (t *ticket) checkLimit(now time.Duration) {
 	if t.phase == held && now >= t.announcementAt() {
 		t.limit.isAnnounced = true
-		t.observer.onLimitNear()
+		t.recipient.onLimitNear()
 	}
 }

@@ -25,8 +25,8 @@ func (s *session) lock(t *ticket) {
 	}
 }
 
-// unlock releases a lock or cancels a request. From then on, the unlock response, not a loss event, tells the observer whether the lock was
-// lost.
+// unlock releases a lock or cancels a request. From then on, the unlock response, not a loss event, tells the recipient whether the lock
+// was lost.
 func (s *session) unlock(t *ticket, outcome *pb.Outcome, now time.Duration) {
 	if !t.isWanted() {
 		return
@@ -61,7 +61,7 @@ func (s *session) detach(t *ticket) {
 	}
 }
 
-// unlockAll notifies the observers that the client is closing, and then releases their locks and cancels their requests. It skips locks
+// unlockAll notifies the recipients that the client is closing, and then releases their locks and cancels their requests. It skips locks
 // that a running callback still needs.
 func (s *session) unlockAll(now time.Duration) {
 	s.isClosing = true
@@ -70,9 +70,9 @@ func (s *session) unlockAll(now time.Duration) {
 			continue
 		}
 		if t.phase == held {
-			t.observer.onEnded(ErrClosed)
+			t.recipient.onEnded(ErrClosed)
 		} else if t.isWanted() {
-			t.observer.onAnswer(ErrClosed)
+			t.recipient.onAnswer(ErrClosed)
 		}
 		s.unlock(t, nil, now)
 	}
@@ -149,14 +149,14 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		if c != nil && !c.firstAttempt {
 			t.hasResumedWait = true
 		}
-		t.observer.onQueued(newWaitStatus(body.Queued, event.WaitDetails))
+		t.recipient.onQueued(newWaitStatus(body.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
-		t.observer.onContended(body.Contended.Waiters)
+		t.recipient.onContended(body.Contended.Waiters)
 	case *pb.SessionEvent_RevokeRequested:
 		asked := body.RevokeRequested
 		t.noteLimit(asked.TimeLeft.AsDuration(), now, "REVOKED", asked.By+" requested its release: "+asked.Reason)
 		s.planLimitCheck(t)
-		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
+		t.recipient.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
 	}
 }
 
@@ -214,7 +214,7 @@ func (s *session) handOver(t *ticket, now time.Duration) {
 	s.planLeaseCheck(t)
 	s.planRenewal(t, now)
 	s.planLimitCheck(t)
-	t.observer.onAnswer(nil)
+	t.recipient.onAnswer(nil)
 	t.checkLimit(now)
 }
 
@@ -269,28 +269,28 @@ func (s *session) onResponse(c *call, event *pb.SessionEvent, now time.Duration)
 		s.onCallError(c, s.noteIfStandby(fromEvent(body.Error)), now)
 	case *pb.SessionEvent_Unlock:
 		s.remove(c.ticket)
-		c.ticket.observer.onEnded(c.unlockResult(body.Unlock))
+		c.ticket.recipient.onEnded(c.unlockResult(body.Unlock))
 	case *pb.SessionEvent_Renew:
 		s.onRenewed(c, body.Renew, now)
 	}
 }
 
-// lose removes a ticket that has ended on the server, and reports err to its observer.
+// lose removes a ticket that has ended on the server, and reports err to its recipient.
 func (s *session) lose(t *ticket, err error) {
 	before := t.phase
 	s.remove(t)
 	switch before {
 	case waiting, granted:
-		t.observer.onAnswer(err)
+		t.recipient.onAnswer(err)
 	case held, unlocking:
-		t.observer.onEnded(err)
+		t.recipient.onEnded(err)
 	}
 }
 
 // failWithoutCancel fails a request without cancelling it, because no server has a ticket for it.
 func (s *session) failWithoutCancel(t *ticket, err error) {
 	s.remove(t)
-	t.observer.onAnswer(err)
+	t.recipient.onAnswer(err)
 }
 
 // leaveStream makes the session ignore any later events of the ticket's lock call.

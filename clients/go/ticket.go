@@ -14,8 +14,8 @@ import (
 // The lease duration for a request that sets no TTL.
 const defaultTTL = 30 * time.Second
 
-// observer receives the notifications about one ticket. Its methods must neither block nor call the session.
-type observer interface {
+// recipient receives the notifications about one ticket. Its methods must neither block nor call the session.
+type recipient interface {
 	onQueued(status WaitStatus)
 	// onAnswer reports the result of the request: nil if the lock is now held, or else the error.
 	onAnswer(err error)
@@ -49,7 +49,7 @@ const (
 
 // ticket is the session's state for one lock request, from the caller's request until the session is done with the lock.
 type ticket struct {
-	observer  observer
+	recipient recipient
 	key       string
 	options   LockOptions
 	requestID []byte
@@ -119,8 +119,8 @@ type ticket struct {
 	stall stall
 }
 
-func newTicket(observer observer, key string, options LockOptions, waitEnd time.Duration) ticket {
-	t := ticket{observer: observer, key: key, options: options, waitEnd: waitEnd, ttl: options.TTL}
+func newTicket(recipient recipient, key string, options LockOptions, waitEnd time.Duration) ticket {
+	t := ticket{recipient: recipient, key: key, options: options, waitEnd: waitEnd, ttl: options.TTL}
 	if t.ttl == 0 {
 		t.ttl = defaultTTL
 	}
@@ -241,7 +241,7 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	if t.phase != held && o.WaitTimeout != 0 {
 		// Leave the field unset if there are no keys. Even an empty list promises that all requests nested in this lock will list its key,
 		// but they may use an unrelated context.
-		if keys := t.observer.enclosingKeys(); len(keys) > 0 {
+		if keys := t.recipient.enclosingKeys(); len(keys) > 0 {
 			request.Enclosing = &pb.EnclosingLocks{Keys: keys}
 		}
 	}

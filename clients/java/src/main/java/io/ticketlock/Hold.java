@@ -11,7 +11,7 @@ import java.util.List;
  * A ticket and the claims that share it: a thread's original request and its re-entries. Its
  * methods must run on the loop thread.
  */
-final class Hold implements Ticket.Observer {
+final class Hold implements Ticket.Recipient {
   record Place(Thread thread, String key) {}
 
   final List<Claim> claims = new ArrayList<>(1);

@@ -46,11 +46,11 @@ final class Leases {
 
   /**
    * Schedules an expiry scan for a held lock whose {@link Margin} has changed, and tells its
-   * observer.
+   * recipient.
    */
   void planExpiryScan(Ticket ticket, long now) {
     expiryAt = Math.min(expiryAt, Math.max(ticket.margin.checkAt(), now + INTERVAL_MIN_NANOS));
-    ticket.observer.onTimesChanged();
+    ticket.recipient.onTimesChanged();
   }
 
   /** Stops renewing a lock so that it expires, even though it may still be on the stream. */

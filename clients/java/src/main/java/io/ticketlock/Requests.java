@@ -205,7 +205,7 @@ final class Requests {
     }
     if (!ticket.mayExist && isStreamFull()) {
       remove(ticket);
-      notifications.add(ticket.observer::onOverflow);
+      notifications.add(ticket.recipient::onOverflow);
       return false;
     }
     if (ticket.phase == Phase.HELD || (ticket.wasInQueue && ticket.dependsOnArrival())) {
@@ -261,7 +261,7 @@ final class Requests {
         return false;
       }
       call.unservedSince = runTime;
-      notifications.add(call.ticket.observer::onUnlockOverdue);
+      notifications.add(call.ticket.recipient::onUnlockOverdue);
     }
     return true;
   }
@@ -275,7 +275,7 @@ final class Requests {
       answer(call, null, error);
       call.done = null;
     } else if (call.kind == Kind.UNLOCK) {
-      notifications.add(call.ticket.observer::onUnlockOverdue);
+      notifications.add(call.ticket.recipient::onUnlockOverdue);
     }
   }
 
@@ -290,7 +290,7 @@ final class Requests {
       outbox.add(call);
     } else {
       detach(call.ticket);
-      notifications.add(() -> call.ticket.observer.onUnlocked(error));
+      notifications.add(() -> call.ticket.recipient.onUnlocked(error));
     }
   }
 
@@ -317,7 +317,7 @@ final class Requests {
   }
 
   void failRequest(Ticket ticket, TicketlockException error, long now) {
-    notifications.add(() -> ticket.observer.onAnswer(error));
+    notifications.add(() -> ticket.recipient.onAnswer(error));
     if (ticket.mayExist) {
       unlock(ticket, null, now);
     } else {
@@ -326,13 +326,13 @@ final class Requests {
   }
 
   /**
-   * Handles a lock that no longer exists on the server, notifying the observer according to the
+   * Handles a lock that no longer exists on the server, notifying the recipient according to the
    * ticket's phase.
    */
   void lose(Ticket ticket, LockLostException error) {
     if (ticket.phase == Phase.HELD) {
       remove(ticket);
-      notifications.add(() -> ticket.observer.onLost(error));
+      notifications.add(() -> ticket.recipient.onLost(error));
     } else if (ticket.phase == Phase.UNLOCKING) {
       endUnlock(ticket, error);
     } else if (!ticket.isWanted()) {
@@ -379,8 +379,8 @@ final class Requests {
    * returns it. The new ticket can be cancelled without the caller noticing, while the original
    * keeps waiting as if it had never been sent.
    */
-  Ticket splitOff(Ticket ticket, Ticket.Observer observer) {
-    Ticket sent = new Ticket(observer, ticket.key, ticket.terms, ticket.autoRenew, ticket.waitEnd);
+  Ticket splitOff(Ticket ticket, Ticket.Recipient recipient) {
+    Ticket sent = new Ticket(recipient, ticket.key, ticket.terms, ticket.autoRenew, ticket.waitEnd);
     sent.requestId = ticket.requestId;
     sent.mayExist = true;
     sent.callId = ticket.callId;
@@ -404,7 +404,7 @@ final class Requests {
     ticket.phase = Phase.GIVEN_UP;
     leases.exclude(ticket);
     outbox.addLater(new Call(Kind.UNLOCK, request.build(), ticket, null), ticket.leaseEnd);
-    notifications.add(() -> ticket.observer.onLost(error));
+    notifications.add(() -> ticket.recipient.onLost(error));
   }
 
   void answer(Call call, Message response, TicketlockException error) {
@@ -416,17 +416,17 @@ final class Requests {
 
   void endRequest(Ticket ticket, TicketlockException error) {
     remove(ticket);
-    notifications.add(() -> ticket.observer.onAnswer(error));
+    notifications.add(() -> ticket.recipient.onAnswer(error));
   }
 
   void leaveOut(Ticket ticket, boolean isFallback) {
     remove(ticket);
-    notifications.add(() -> ticket.observer.onLeftOut(isFallback));
+    notifications.add(() -> ticket.recipient.onLeftOut(isFallback));
   }
 
   void endUnlock(Ticket ticket, TicketlockException error) {
     remove(ticket);
-    notifications.add(() -> ticket.observer.onUnlocked(error));
+    notifications.add(() -> ticket.recipient.onUnlocked(error));
   }
 
   /** Removes a ticket from the stream. Later events for its lock call are ignored. */

@@ -103,10 +103,10 @@ final class Responses {
       case QUEUED -> {
         ticket.hasResumedWait |= call != null && call.attempts > 1;
         WaitStatus status = new WaitStatus(event.getQueued(), event.getWaitDetails());
-        notifications.add(() -> ticket.observer.onQueued(status));
+        notifications.add(() -> ticket.recipient.onQueued(status));
       }
       case CONTENDED ->
-          notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
+          notifications.add(() -> ticket.recipient.onContended(event.getContended().getWaiters()));
       case REVOKE_REQUESTED -> {
         RevokeRequested asked = event.getRevokeRequested();
         String problem = asked.getBy() + " requested its release: " + asked.getReason();
@@ -117,7 +117,7 @@ final class Responses {
         ReleaseRequest request =
             new ReleaseRequest(
                 asked.getBy(), asked.getReason(), Messages.fromProto(asked.getTimeLeft()));
-        notifications.add(() -> ticket.observer.onReleaseRequested(request));
+        notifications.add(() -> ticket.recipient.onReleaseRequested(request));
       }
       default -> {}
     }
@@ -173,7 +173,7 @@ final class Responses {
     ticket.enclosing = List.of();
     leases.add(ticket);
     leases.planRound(ticket, now);
-    notifications.add(() -> ticket.observer.onAnswer(null));
+    notifications.add(() -> ticket.recipient.onAnswer(null));
   }
 
   private void onLastEvent(Ticket ticket, Call call, SessionEvent event, long now) {

@@ -25,7 +25,7 @@ import java.util.concurrent.TimeUnit;
  */
 final class Ticket {
   /** Receives the notifications for one ticket. An {@code error} argument is null on success. */
-  interface Observer {
+  interface Recipient {
     default void onQueued(WaitStatus status) {}
 
     /** Called when the lock is acquired or the request fails. */
@@ -102,7 +102,7 @@ final class Ticket {
 
   private static final long DEFAULT_TTL_NANOS = TimeUnit.SECONDS.toNanos(30);
 
-  final Observer observer;
+  final Recipient recipient;
   final String key;
 
   /** The lock request without its key and request ID. */
@@ -220,8 +220,8 @@ final class Ticket {
 
   long stallEnd;
 
-  Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, long waitEnd) {
-    this.observer = observer;
+  Ticket(Recipient recipient, String key, LockRequest terms, boolean autoRenew, long waitEnd) {
+    this.recipient = recipient;
     this.key = key;
     this.terms = terms;
     this.autoRenew = autoRenew;

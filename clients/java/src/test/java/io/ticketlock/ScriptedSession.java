@@ -107,8 +107,8 @@ abstract class ScriptedSession {
   }
 
   final Ticket newTicket(String key, LockOptions options) {
-    Class<?>[] types = {Ticket.Observer.class};
-    Object observer =
+    Class<?>[] types = {Ticket.Recipient.class};
+    Object recipient =
         Proxy.newProxyInstance(
             getClass().getClassLoader(),
             types,
@@ -133,7 +133,7 @@ abstract class ScriptedSession {
         options.terms.hasWaitTimeout()
             ? Clock.after(now, Messages.nanos(options.terms.getWaitTimeout()))
             : Clock.NEVER;
-    return new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);
+    return new Ticket((Ticket.Recipient) recipient, key, options.terms, options.autoRenew, waitEnd);
   }
 
   /** Gets a lock with a lease of 30 s. */
