@@ -23,6 +23,8 @@ INDIRECT = [
     "clients/java/**/src/test/**/*Test.java",
     "clients/java/**/src/test/**/*IT.java",
     "clients/typescript/test/*.test.ts",
+    # clients/go/check.sh runs these.
+    "clients/go/examples/*/*_test.go",
     # The other modules of its folder inherit these tests.
     "tests/pipelines/cases.py",
 ]

@@ -24,6 +24,8 @@ type hold struct {
 	hasQueued bool
 	// Why the hold ended, or nil if it was released normally.
 	endErr error
+	// Nil unless the observer has been told of the grant, and still has to be told of the end.
+	observed *observedHold
 
 	// The following fields are read without the mutex, also by other Clients. over is set once the lock is no longer held.
 	over atomic.Bool
@@ -45,6 +47,8 @@ type lockRequest struct {
 	run *run
 	// Set after a chain has failed. The remaining keys are then requested one at a time.
 	avoidsChains bool
+	// Nil if the client has no observer.
+	observed *observedCall
 }
 
 func newLockRequest(ctx context.Context, options LockOptions) lockRequest {
@@ -62,7 +66,16 @@ func (c *Client) acquire(ctx context.Context, key string, options LockOptions) (
 		return nil, err
 	}
 	request := newLockRequest(ctx, options)
-	return c.acquireKey(ctx, key, &request)
+	request.observed = c.reportWaiting(ctx, []string{key}, &request)
+
+	lock, err := c.acquireKey(ctx, key, &request)
+	request.observed.endWait()
+	if err != nil {
+		request.observed.reportRefusal(err)
+		return nil, err
+	}
+	request.observed.reportGrants(lock)
+	return lock, nil
 }
 
 func (c *Client) acquireKey(ctx context.Context, key string, request *lockRequest) (*Lock, error) {
@@ -80,10 +93,11 @@ func (c *Client) acquireKey(ctx context.Context, key string, request *lockReques
 		err := h.request(ctx)
 		if err == nil {
 			return lock, nil
-		} else if err == errSessionFull {
+		} else if err == errSessionFull || request.observed.dropMetadata(key, err) {
 			continue
 		} else if err = c.follow(ctx, key, err, h.connection, hops); err != nil {
 			h.connection.explainDeadline(err)
+			request.observed.noteFailure(&h.ticket)
 			return nil, err
 		}
 		hops++
@@ -103,6 +117,7 @@ func (c *Client) newLock(key string, request *lockRequest, outer *hold) *Lock {
 	h := &hold{client: c, answer: make(chan error, 1)}
 	h.ticket = newTicket(h, key, request.options, request.waitEnd)
 	h.ticket.isForWork = request.run != nil
+	request.observed.addMetadata(&h.ticket)
 	h.nestIn(outer)
 	return h.enter(request, h)
 }
@@ -264,6 +279,7 @@ func (h *hold) onLimitNear() {
 
 // onEnded ends all remaining Locks of the hold with err. Only the first call has an effect.
 func (h *hold) onEnded(err error) {
+	h.observed.noteEnd()
 	for _, l := range h.entries {
 		l.end(err)
 	}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the checks of the Go client that take too long for `make test`: its tests with the race detector, with the oldest Go, and with the
-# newest libraries. Run `make test-programs` first.
+# newest libraries, and the test of the tracing example, whose SDKs need a current Go. Run `make test-programs` first.
 #
 # OLDEST_GO names the program of Go 1.19. The default is that of Debian 12.
 set -euo pipefail
@@ -18,6 +18,9 @@ echo "go: the race detector"
 
 echo "go: $(env -u GOROOT "$oldest" version)"
 (cd clients/go && env -u GOROOT "$oldest" "${run[@]}")
+
+echo "go: the tracing example"
+(cd clients/go/examples/tracing && go "${run[@]}")
 
 echo "go: the newest libraries"
 cp -r --parents clients/go tests/client_scenarios/services/endings.txt "$copy"

@@ -21,6 +21,8 @@ type Client struct {
 	timeout           time.Duration
 	followsPartitions bool
 	closing           *sync.Once
+	// Nil if Hooks.Observer is not set.
+	observer *observer
 	// Cancels the context passed to Hooks.Token.
 	cancelHooks context.CancelFunc
 	// closeBegun is closed when Close starts, and disconnected once Close has stopped waiting for unlocks and closed the connections.
@@ -51,6 +53,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		timeout:           options.Timeout,
 		followsPartitions: options.FollowPartitions,
 		closing:           &sync.Once{},
+		observer:          newObserver(options.Hooks),
 		cancelHooks:       cancelHooks,
 		closeBegun:        make(chan struct{}),
 		disconnected:      make(chan struct{}),

@@ -10,7 +10,7 @@ package ticketlock
 // The package has three layers, each of which depends only on the one below:
 //
 //   - client.go, acquire.go and lock.go are the public API. They pick a session for each key and count re-entries. work.go runs a callback
-//     under these locks, and multi_key.go and leader.go build on it.
+//     under these locks, and multi_key.go and leader.go build on it. observer.go reports their events to Hooks.Observer.
 //   - connection.go drives a session over a stream and detects an unresponsive server. servers.go selects the address, and dial.go connects
 //     to it.
 //   - session.go is a state machine without I/O or clocks. Its parts are requests.go, failures.go, leases.go, stalls.go, chain.go,

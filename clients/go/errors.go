@@ -22,7 +22,7 @@ var (
 	// (default 30 s) for a request that is already queued.
 	ErrUnavailable = errors.New("no server accepted the request in time")
 	// ErrNotAcquired means that the lock was not granted, for example because LockOptions.WaitTimeout expired. A context deadline returns
-	// ctx.Err() instead, which does not distinguish contention from an outage.
+	// ctx.Err() instead, which does not name the holder or distinguish contention from an outage.
 	ErrNotAcquired = errors.New("the lock was not acquired")
 	// ErrLockLost means that a granted lock was lost, for example because its lease expired. This can happen before a callback starts.
 	ErrLockLost = errors.New("the lock was lost")
@@ -62,6 +62,7 @@ type Error struct {
 	isForgotten bool
 	// Encoded as a URL query string, because a map field would make Error values incomparable.
 	metadata string
+	holder   *pb.Holder
 }
 
 func (e *Error) Error() string { return e.Reason + ": " + e.Message }
@@ -78,6 +79,11 @@ func (e *Error) Metadata() map[string]string {
 	}
 	return metadata
 }
+
+// Holder returns the holder that blocked the request, typically for the reasons WAIT_TIMEOUT and WOULD_WAIT, or nil if none is known. If
+// the message says "while the request was queued", the lock may have had another holder since. The owner and metadata are empty if this
+// client lacks permission to inspect the key. Do not modify the result.
+func (e *Error) Holder() *pb.Holder { return e.holder }
 
 // isTransient reports whether resending the same request can succeed, later or on another server.
 func (e *Error) isTransient() bool { return e.kind == ErrUnavailable }

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// Hooks lets your application supply custom credentials and headers. All fields are optional, and NewClient copies them.
+// Hooks lets your application supply custom credentials and headers, and observe its locks. All fields are optional, and NewClient
+// copies them.
 //
 //	options.Hooks = &ticketlock.Hooks{
 //		Token:   func(ctx context.Context) (string, error) { return secrets.Get(ctx, "ticketlock") },
@@ -40,13 +41,21 @@ type Hooks struct {
 	// Headers can contain secrets, and are sent unencrypted if you configure an http endpoint. If a standby server redirects from https to
 	// http, a client with headers follows the redirect only to a loopback address.
 	Headers map[string]string `json:"-"`
+	// Observer is told when a wait starts, and when a lock is granted, refused, released or lost. Use it for traces and metrics. See
+	// [Observation] for the events.
+	//
+	// It runs in the goroutine that acquires or unlocks the lock, so it must be safe for concurrent use. A slow observer delays that call
+	// but no renewal. The client recovers its panics, and logs the first one.
+	//
+	// ctx is the context of the call that requested the lock. It may already be cancelled, for example when the lock is released.
+	Observer func(ctx context.Context, observation Observation) `json:"-"`
 	// Forces keyed struct literals, so that fields can be added later.
 	_ struct{}
 }
 
 // Format implements [fmt.Formatter]. It prints which hooks are set but not their values, so logging them does not reveal credentials.
 func (h Hooks) Format(state fmt.State, _ rune) {
-	fmt.Fprintf(state, "{Token:%t TLS:%t Headers:%d}", h.Token != nil, h.TLS != nil, len(h.Headers))
+	fmt.Fprintf(state, "{Token:%t TLS:%t Headers:%d Observer:%t}", h.Token != nil, h.TLS != nil, len(h.Headers), h.Observer != nil)
 }
 
 var (

@@ -196,11 +196,13 @@ func (l *Lock) stopRenewing() error {
 		return errors.New("lock " + l.Key() + " has other reentrant claims; unlock them before Detach")
 	}
 	h.connection.session.detach(&h.ticket)
+	h.observed = nil
 	h.onEnded(nil)
 	return nil
 }
 
 func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {
+	defer l.reportEnd()
 	c := l.hold.client
 	unlocked := make(chan error, 1)
 	c.mu.Lock()
@@ -223,6 +225,9 @@ func (l *Lock) startUnlock(outcome *pb.Outcome, result chan error) {
 	if !l.isReleased {
 		l.isReleased = true
 		l.hold.unreleased--
+		if l.hold.unreleased == 0 {
+			l.hold.observed.noteLastUnlock(l)
+		}
 	}
 	if !l.stopped {
 		l.outcome = outcome

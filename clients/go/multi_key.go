@@ -132,12 +132,13 @@ func (r *run) finishChain(ch *chain, locks []*Lock, request *lockRequest) error 
 	conn.wake()
 	request.avoidsChains = ch.hasFallenBack()
 	c.mu.Unlock()
-	if len(locks) == 0 || err == errLeftOut || err == errSessionFull {
+	if len(locks) == 0 || err == errLeftOut || err == errSessionFull || request.observed.dropMetadata(locks[0].Key(), err) {
 		return nil
 	}
 
 	if err := c.follow(r.ctx, locks[0].Key(), err, conn, 0); err != nil {
 		conn.explainDeadline(err)
+		request.observed.noteFailure(&locks[0].hold.ticket)
 		return err
 	}
 	request.avoidsChains = true

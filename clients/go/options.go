@@ -64,6 +64,7 @@ type ClientOptions struct {
 	// follows a route from TLS to plaintext.
 	FollowPartitions bool
 	// Hooks lets you supply the access token, the TLS configuration and additional headers from code, for example from a secret manager.
+	// It also has the observer, for traces and metrics.
 	Hooks *Hooks `json:"-"`
 }
 
@@ -74,7 +75,8 @@ func (o ClientOptions) Format(state fmt.State, _ rune) {
 
 // LockOptions configures a lock request. All fields are optional. The On* callbacks run sequentially in a separate goroutine.
 type LockOptions struct {
-	// WaitTimeout is the maximum time to wait in the queue. The request then fails with ErrNotAcquired. Default: until the context is done.
+	// WaitTimeout is the maximum time to wait in the queue. The request then fails with ErrNotAcquired, in an error that names the
+	// holder (see Error.Holder). Default: until the context is done.
 	WaitTimeout time.Duration
 	// Newest drops this request from the queue when a later request for the key also sets Newest. The dropped request fails with reason
 	// REPLACED. Use it when only the latest request matters, as with deployments. It does not affect a lock that is already granted.

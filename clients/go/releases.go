@@ -34,6 +34,13 @@ func (r *run) abandon() {
 	for _, answer := range r.cancellations {
 		_ = wait.receive(answer)
 	}
+	r.reportEnds()
+}
+
+func (r *run) reportEnds() {
+	for _, l := range r.locks {
+		l.reportEnd()
+	}
 }
 
 // pendingUnlock is an unlock in progress. It supplies the arguments of judgeRelease for one lock.
@@ -80,6 +87,7 @@ func (r *run) release(workErr error) ending {
 	c.mu.Unlock()
 
 	e.releases = r.awaitUnlocks(unlocks, hurry)
+	r.reportEnds()
 	return e
 }
 

@@ -149,6 +149,9 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		if c != nil && !c.firstAttempt {
 			t.hasResumedWait = true
 		}
+		if body.Queued.Holder != nil {
+			t.blocker = body.Queued.Holder
+		}
 		t.recipient.onQueued(newWaitStatus(body.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
 		t.recipient.onContended(body.Contended.Waiters)

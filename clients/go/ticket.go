@@ -81,6 +81,8 @@ type ticket struct {
 	unservedSince time.Duration
 	// The runTime since which the current stream has left the request unanswered past its wait timeout, or never.
 	overdueSince time.Duration
+	// The holder that the request waits for according to the latest queue update that named one, or nil.
+	blocker *pb.Holder
 
 	token           uint64
 	slot            uint32
@@ -336,7 +338,7 @@ func (t *ticket) loss(lost *pb.Lost) error {
 	return t.lost(reason, problem)
 }
 
-func (t *ticket) notAcquired(reason, cause string) error {
+func (t *ticket) notAcquired(reason, cause string) *Error {
 	return &Error{Reason: reason, Message: "lock " + t.key + " was not acquired" + cause, kind: ErrNotAcquired}
 }
 
@@ -344,9 +346,19 @@ func (t *ticket) notAcquired(reason, cause string) error {
 // wait timeout, so after an outage, even a healthy server reports the timeout late.
 func (t *ticket) overdueError() error {
 	if t.phase == waiting && t.callID != 0 && t.hasResumedWait {
-		return t.notAcquired("WAIT_TIMEOUT", refusalCause("WAIT_TIMEOUT"))
+		return t.waitTimeout()
 	}
 	return orTimeoutError(nil)
+}
+
+// waitTimeout returns the error for a timeout whose current holder is unknown. It names the last one that the request waited for.
+func (t *ticket) waitTimeout() *Error {
+	err := t.notAcquired("WAIT_TIMEOUT", refusalCause("WAIT_TIMEOUT"))
+	if t.blocker != nil {
+		err.Message += "; while the request was queued, the lock was " + describeHolder(t.blocker)
+		err.holder = t.blocker
+	}
+	return err
 }
 
 func (t *ticket) refusal(refused *pb.Refused) error {
@@ -359,12 +371,14 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 	}
 	reason := withoutPrefix(refused.GetReason())
 	cause := refusalCause(reason)
-	if holder := refused.GetObstacle().GetHolder(); holder != nil && holder.Owner == "" {
-		cause += ": held by another client"
-	} else if holder != nil {
-		cause += ": held by " + holder.Owner
+	if holder := refused.GetObstacle().GetHolder(); holder != nil {
+		err := t.notAcquired(reason, cause+": "+describeHolder(holder))
+		err.holder = holder
+		return err
 	} else if operator := refused.GetObstacle().GetOperator(); operator != nil {
 		cause += ": " + operator.By + ": " + operator.Message
+	} else if reason == "WAIT_TIMEOUT" {
+		return t.waitTimeout()
 	}
 	return t.notAcquired(reason, cause)
 }

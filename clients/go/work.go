@@ -56,6 +56,8 @@ type run struct {
 	cancellations []chan error
 	// The call tried to re-enter a lost lock, so a retry cannot succeed.
 	isLostReentry bool
+	// Nil if the client has no observer, or the options are invalid.
+	observed *observedCall
 
 	// The client's mutex protects the fields below. They do not change after the callback has finished.
 	stop stop
@@ -79,6 +81,7 @@ func (r *run) attempt(keys []string, options LockOptions, work func(context.Cont
 	ctx, refusal := r.acquire(keys, options)
 	if refusal != nil {
 		r.abandon()
+		r.observed.reportRefusal(refusal)
 		explainCancellation(r.caller, refusal, keys[0])
 		return ending{refusal: refusal, isLostReentry: r.isLostReentry, stop: r.stop}
 	}
@@ -101,7 +104,10 @@ func (r *run) attempt(keys []string, options LockOptions, work func(context.Cont
 // acquire takes the locks and returns the callback's context, or the reason why the callback must not start.
 func (r *run) acquire(keys []string, options LockOptions) (context.Context, error) {
 	innermost, err := r.takeKeys(keys, options)
-	if err != nil && err != r.ctx.Err() {
+	r.observed.endWait()
+	if err == nil {
+		r.observed.reportGrants(r.locks...)
+	} else if err != r.ctx.Err() {
 		return nil, err
 	}
 	// If the wait was cancelled, begin returns the cause.
@@ -122,6 +128,8 @@ func (r *run) takeKeys(keys []string, options LockOptions) (*hold, error) {
 
 	request := newLockRequest(r.caller, options)
 	request.run = r
+	request.observed = r.client.reportWaiting(r.caller, keys, &request)
+	r.observed = request.observed
 	for len(r.locks) < len(keys) {
 		if err := r.takeNext(keys[len(r.locks):], &request); err != nil {
 			// If the call would re-enter a lost lock, report the loss instead of the cancellation that it caused.

@@ -39,7 +39,11 @@ type step struct {
 }
 
 func main() {
-	client, err := ticketlock.NewClient(ticketlock.ClientOptions{Timeout: milliseconds(os.Getenv("AGENT_TIMEOUT_MS"))})
+	options := ticketlock.ClientOptions{Timeout: milliseconds(os.Getenv("AGENT_TIMEOUT_MS"))}
+	if _, isSet := os.LookupEnv("AGENT_OBSERVER"); isSet {
+		options.Hooks = &ticketlock.Hooks{Observer: observe}
+	}
+	client, err := ticketlock.NewClient(options)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -108,6 +112,9 @@ func (c *call) lockOptions() ticketlock.LockOptions {
 		// A WaitTimeout of 0 would mean no limit. One nanosecond means "do not wait".
 		options.WaitTimeout = time.Nanosecond
 	}
+	if label, isSet := c.options["label"]; isSet {
+		options.Metadata = map[string]string{"label": label}
+	}
 	if id, isSet := c.options["once"]; isSet {
 		options.Once = &id
 	}
@@ -118,6 +125,7 @@ func (c *call) lockOptions() ticketlock.LockOptions {
 }
 
 func (c *call) execute(ctx context.Context) (err error) {
+	ctx = context.WithValue(ctx, callKey{}, c.name)
 	if c.has("deadline") {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, milliseconds(c.options["deadline"]))
