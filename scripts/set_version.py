@@ -19,7 +19,7 @@ PLACES = {
     "clients/go/dial.go": USER_AGENT,
     "clients/java/*.xml": MAVEN,
     "clients/java/README.md": MAVEN,
-    "clients/java/shedlock/pom.xml": MAVEN,
+    "clients/java/*/pom.xml": MAVEN,
     "clients/java/src/main/java/io/ticketlock/Settings.java": USER_AGENT,
     "clients/python/pyproject.toml": r'^version = "{}"',
     "clients/python/src/ticketlock/_headers.py": USER_AGENT,

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# build.sh OUTPUT_FOLDER: compiles the client, the provider for ShedLock, and their tests with Maven, unless nothing has changed.
+# build.sh OUTPUT_FOLDER: compiles the client, the provider for ShedLock, the examples and their tests with Maven, unless nothing has changed.
 # To run a program, use `java @OUTPUT_FOLDER/options PROGRAM`, or with ShedLock `java @OUTPUT_FOLDER/shedlock/options PROGRAM`.
 set -euo pipefail
 output=$(mkdir -p "$1" && realpath "$1")
 cd "$(dirname "$0")"
-checksum=$(find build.sh ./*.xml src shedlock/{pom.xml,src} ../../proto/ticketlock -type f | sort | xargs sha256sum | sha256sum)$output
+checksum=$(find build.sh ./*.xml src {shedlock,examples}/{pom.xml,src} ../../proto/ticketlock -type f | sort | xargs sha256sum | sha256sum)$output
 if [ "$(cat "$output/checksum" 2>/dev/null)" = "$checksum" ]; then exit; fi
-rm -rf "$output"/{checksum,generated-sources,protobuf-maven-plugin,dependency,shedlock/dependency}
+rm -rf "$output"/{checksum,generated-sources,protobuf-maven-plugin,dependency,{shedlock,examples}/dependency}
 
 # These options halve the processor time of a short run.
 quick="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
-MAVEN_OPTS="$quick ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file modules.xml -Dticketlock.output="$output" \
+MAVEN_OPTS="$quick ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file modules.xml -Pexamples -Dticketlock.output="$output" \
   -Dmaven.compiler.failOnWarning -DexcludeGroupIds=io.ticketlock test-compile dependency:copy-dependencies
-for module in "$output" "$output/shedlock"; do
+for module in "$output" "$output"/{shedlock,examples}; do
   path=$(printf '%s:' "$module"/{classes,test-classes,dependency/*.jar})$output/classes
   # Without quotes, other programs can read the last word as the class path.
   if [[ $path = *" "* ]]; then path=\"$path\"; fi

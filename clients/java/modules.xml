@@ -17,6 +17,16 @@
     <ticketlock.output>${project.basedir}/target</ticketlock.output>
   </properties>
 
+  <profiles>
+    <!-- The examples are tested, but not released. -->
+    <profile>
+      <id>examples</id>
+      <modules>
+        <module>examples</module>
+      </modules>
+    </profile>
+  </profiles>
+
   <build>
     <directory>${ticketlock.output}/modules</directory>
     <plugins>

@@ -189,19 +189,25 @@ class NewProjectTest(ManualTest):
             r"shipped\ntoken \d+\ntesting on a$",
         )
 
-        # The tests are those of the usual build. Of its libraries, they only need JUnit.
+        # The tests are those of the usual build. Of its libraries, they only need JUnit, and the example its SDKs.
         usual, build = test_client_java.BUILD, self.folder / "newest"
         junit = [
             it
             for it in usual.glob("dependency/*.jar")
             if re.match("junit|open-?test|apiguardian", it.name)
         ]
-        for module in (".", "shedlock"):
+        example = [usual / "examples/classes"]
+        example += [
+            it
+            for it in usual.glob("examples/dependency/*.jar")
+            if re.match("opentelemetry|prometheus", it.name)
+        ]
+        for module, others in {".": [], "shedlock": [], "examples": example}.items():
             shutil.copytree(
                 usual / module / "test-classes", build / module / "test-classes"
             )
             (build / module / "options").write_text(
-                f"-cp {':'.join(map(str, [path, build / module / 'test-classes', *junit]))}"
+                f"-cp {':'.join(map(str, [path, build / module / 'test-classes', *junit, *others]))}"
             )
         tests = unittest.defaultTestLoader.loadTestsFromModule(test_client_java)
         with (

@@ -1,4 +1,4 @@
-"""Runs the JUnit tests of the Java client and of its provider for ShedLock, with the servers that they need."""
+"""Runs the JUnit tests of the Java client, its provider for ShedLock and its examples, with the servers that they need."""
 
 import os
 import pathlib
@@ -110,6 +110,11 @@ class JavaTest(unittest.TestCase):
         names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=1"]
         endings = ROOT / "tests/client_scenarios/services/endings.txt"
         self.check(BUILD, *names, ENDINGS_TABLE=str(endings), **partitions)
+
+    def test_the_tracing_example(self) -> None:
+        self.check(
+            BUILD / "examples", TICKETLOCK_ENDPOINT=self.enterContext(Server()).grpc
+        )
 
     def test_the_provider_for_shedlock(self) -> None:
         self.check(

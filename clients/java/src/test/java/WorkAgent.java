@@ -2,6 +2,7 @@ import io.ticketlock.Client;
 import io.ticketlock.ClientOptions;
 import io.ticketlock.Lock;
 import io.ticketlock.LockOptions;
+import io.ticketlock.Observation;
 import io.ticketlock.TicketlockException;
 import io.ticketlock.WorkInterruptedException;
 import io.ticketlock.WorkUnconfirmedException;
@@ -29,11 +30,10 @@ final class WorkAgent {
   private static final PrintStream OUTPUT =
       new PrintStream(System.out, true, StandardCharsets.UTF_8);
 
-  private final Client client =
-      new Client(
-          "",
-          new ClientOptions()
-              .timeout(millis(System.getenv().getOrDefault("AGENT_TIMEOUT_MS", "30000"))));
+  /** The name of the call that the thread is making, for the observer. */
+  private static final ThreadLocal<String> CALL = ThreadLocal.withInitial(() -> "-");
+
+  private final Client client = new Client("", clientOptions());
   private final Map<String, WorkCall> calls = new ConcurrentHashMap<>();
 
   public static void main(String[] arguments) {
@@ -44,6 +44,48 @@ final class WorkAgent {
     }
     // Like a process that dies: nothing is released.
     Runtime.getRuntime().halt(0);
+  }
+
+  private static ClientOptions clientOptions() {
+    ClientOptions options = new ClientOptions();
+    options.timeout(millis(System.getenv().getOrDefault("AGENT_TIMEOUT_MS", "30000")));
+    return System.getenv("AGENT_OBSERVER") == null ? options : options.observer(WorkAgent::observe);
+  }
+
+  /** Prints an observation, adds metadata, and then misbehaves as the prefix of the key asks. */
+  private static void observe(Observation event) {
+    String key = event.key();
+    OUTPUT.println(
+        "@%s %s call=%s token=%s waited=%s held=%s result=%s blocker=%s"
+            .formatted(
+                key,
+                event.kind().name().toLowerCase(Locale.ROOT),
+                CALL.get(),
+                event.fencingToken(),
+                event.waited().toMillis(),
+                event.held().toMillis(),
+                event.result().isEmpty() ? "-" : event.result(),
+                event
+                    .blocker()
+                    .map(it -> it.getOwner() + "/" + it.getMetadataOrDefault("trace", "-"))
+                    .orElse("-")));
+
+    boolean isWaiting = event.kind() == Observation.Kind.WAITING;
+    if (isWaiting) {
+      event.metadata().put("trace", "of-" + key);
+      event.metadata().put("label", "observer");
+    }
+    if (key.startsWith("large/") && isWaiting) {
+      event.metadata().put("padding", "x".repeat(1024));
+    } else if (key.startsWith("block/") && event.kind() == Observation.Kind.GRANTED) {
+      try {
+        Thread.sleep(3_000);
+      } catch (InterruptedException cancelled) {
+        Thread.currentThread().interrupt();
+      }
+    } else if (key.startsWith("throw/")) {
+      throw new IllegalStateException("the application has failed");
+    }
   }
 
   private void execute(String[] command) {
@@ -123,6 +165,8 @@ final class WorkAgent {
 
     /** Returns the exception of the call, or null. */
     private Exception callAndReport() {
+      String enclosing = CALL.get();
+      CALL.set(name);
       try {
         call();
         print("finished ok");
@@ -130,6 +174,8 @@ final class WorkAgent {
       } catch (Exception error) {
         print(describe(error));
         return error;
+      } finally {
+        CALL.set(enclosing);
       }
     }
 
@@ -159,6 +205,7 @@ final class WorkAgent {
           case "max_hold" -> options.maxHold(millis(extra.getValue()));
           case "once" -> options.once(extra.getValue());
           case "sequence" -> options.sequence(Long.parseLong(extra.getValue()));
+          case "label" -> options.metadata(Map.of("label", extra.getValue()));
           case "shared" -> options.shared();
           case "reentrant" -> options.reentrant();
           default -> {

@@ -1,5 +1,7 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.Holder;
+import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Outcome;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -54,6 +56,9 @@ final class Claim implements Alarm.Watched {
    */
   boolean isForBlock;
 
+  /** Set before the request is made if the observer has added metadata. Otherwise null. */
+  LockRequest observedTerms;
+
   /** Set once a block has been told that the client is closing. The claim still has its lock. */
   volatile LockLostException closeNotice;
 
@@ -90,6 +95,9 @@ final class Claim implements Alarm.Watched {
   /** The latest queue status, or null. */
   volatile WaitStatus waitStatus;
 
+  /** The last holder that the request waited for, or null. */
+  volatile Holder blocker;
+
   private final Hold.Place place;
 
   /** The callers waiting for the unlock. Only the first can be told that it released the lock. */
@@ -125,13 +133,60 @@ final class Claim implements Alarm.Watched {
   }
 
   /**
-   * Updates {@link #isUnlockedByApplication}. Called on the application's thread before an unlock.
+   * Updates {@link #isUnlockedByApplication}. Called on the application's thread before an unlock
+   * with this outcome, which can be null.
    */
-  void noteUnlock() {
+  void noteUnlock(Outcome outcome) {
     sessions.alarm.remove(this);
     if (Thread.currentThread() == place.thread() || !sessions.callbacks.isCurrentThread()) {
       isUnlockedByApplication = true;
     }
+    ObservedHold observed = observed();
+    if (observed != null && !ignoresUnlock()) {
+      observed.noteUnlock(this, outcome);
+    }
+  }
+
+  /** Called on the acquiring thread when it reports the grant of a new lock. */
+  void observeHold(ObservedHold observed) {
+    observed.add(this);
+    hold.observed = observed;
+    if (reason != null) {
+      observed.noteEnd();
+    }
+  }
+
+  /** Called on the acquiring thread after a re-entry, whose unlock may be the hold's last. */
+  void observeReentry() {
+    ObservedHold observed = observed();
+    if (observed != null) {
+      observed.add(this);
+    }
+  }
+
+  /**
+   * Tells the observer if this claim's unlock ended the lock. Called on an application thread after
+   * waiting for the unlock. If a callback is running in another thread, that reports when it exits.
+   */
+  void reportEnd() {
+    ObservedHold observed = observed();
+    if (observed != null && (!isInBlock || Thread.currentThread() == place.thread())) {
+      observed.reportEnd(this);
+    }
+  }
+
+  private ObservedHold observed() {
+    return hold == null ? null : hold.observed;
+  }
+
+  /** True if an {@code onLost} listener is cleaning up, but the block is still running. */
+  private boolean ignoresUnlock() {
+    return closeNotice != null && !isUnlockedByApplication;
+  }
+
+  /** Any thread may call this after the grant. */
+  long fencingToken() {
+    return hold.ticket.token;
   }
 
   /** Updates {@link #endSeenAt}. Called on an application thread that sees the lock is not held. */
@@ -253,6 +308,7 @@ final class Claim implements Alarm.Watched {
     // Order: post first, so that the loop gives the lock up before it handles the resulting unlock.
     sessions.loop.post(() -> hold.connection.expire(hold.ticket));
     reason = expiry;
+    hold.noteLoss();
     signalLoss(expiry);
   }
 
@@ -308,16 +364,12 @@ final class Claim implements Alarm.Watched {
   }
 
   private void reenter() {
-    Hold own = sessions.own.get(place);
-    if (own != null) {
-      own.expireIfDue();
-    }
-
+    Hold own = sessions.findHeld(place);
     Hold lost = sessions.lost.find(place);
     if (lost != null) {
       String text = lost.loss.text() + "; unlock it before this thread acquires it again";
       end(null, new LockLostException(lost.loss.reason(), text));
-    } else if (own == null || own.loss != null) {
+    } else if (own == null) {
       send();
     } else if (own.isJob()) {
       // A job cannot be re-entered: only the last unlock's outcome would reach the server.
@@ -359,8 +411,7 @@ final class Claim implements Alarm.Watched {
    * Releases the lock or leaves the queue. The result is false if the claim was already stopped.
    */
   void unlock(Outcome outcome, CompletableFuture<Boolean> result) {
-    if (closeNotice != null && !isUnlockedByApplication) {
-      // An onLost listener is cleaning up, but the block is still running.
+    if (ignoresUnlock()) {
       result.complete(false);
       return;
     }
@@ -414,6 +465,7 @@ final class Claim implements Alarm.Watched {
 
   void onQueued(WaitStatus status) {
     waitStatus = status;
+    blocker = hold.ticket.blocker;
     if (options.onQueued != null) {
       callWhileWaiting(() -> options.onQueued.accept(status.ahead()));
     }
@@ -476,6 +528,7 @@ final class Claim implements Alarm.Watched {
     hasEnded = true;
     loss = cause == error ? cause : null;
     if (cause != null) {
+      hold.noteLoss();
       signalLoss(cause);
     }
     if (error != null) {

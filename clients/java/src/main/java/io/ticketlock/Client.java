@@ -63,6 +63,12 @@ public final class Client implements AutoCloseable {
     void run(Lock lock) throws E;
   }
 
+  /** Makes a claim's request and waits for its lock. */
+  @FunctionalInterface
+  private interface Wait<E extends Exception> {
+    Lock run(Claim claim) throws E;
+  }
+
   private static final Duration NO_TIMEOUT = Duration.ofNanos(Clock.NEVER);
 
   final Sessions sessions;
@@ -274,7 +280,7 @@ public final class Client implements AutoCloseable {
    * @throws NotAcquiredException if the lock is not granted, for example because the wait times out
    */
   public Lock lock(String key, LockOptions options) throws InterruptedException {
-    return acquire(new Claim(sessions, key, options));
+    return acquire(key, options, Client::await);
   }
 
   /** Returns the lock if it is available without queuing, or {@code null} otherwise. */
@@ -332,9 +338,7 @@ public final class Client implements AutoCloseable {
   public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work)
       throws E, InterruptedException {
     Arguments.required("work", work);
-    Claim claim = new Claim(sessions, key, options);
-    claim.isForBlock = true;
-    Lock lock = acquire(claim);
+    Lock lock = acquire(key, options, Client::awaitForBlock);
 
     T result;
     try {
@@ -473,9 +477,7 @@ public final class Client implements AutoCloseable {
   }
 
   Lock lockUninterruptibly(String key, LockOptions options) {
-    Claim claim = new Claim(sessions, key, options);
-    sessions.loop.post(claim::acquire);
-    return Sessions.join(claim.answer);
+    return acquire(key, options, Client::awaitUninterruptibly);
   }
 
   private static Map<String, Lock> byKey(List<Lock> locks) {
@@ -486,16 +488,50 @@ public final class Client implements AutoCloseable {
     return Collections.unmodifiableMap(byKey);
   }
 
-  private Lock acquire(Claim claim) throws InterruptedException {
+  /** Acquires a lock outside of a {@link Run}, and reports the wait to the observer. */
+  private <E extends Exception> Lock acquire(String key, LockOptions options, Wait<E> wait)
+      throws E {
+    if (sessions.observer == null) {
+      return wait.run(new Claim(sessions, key, options));
+    }
+
+    LockOptions checked = Arguments.required("options", options).copy().checked();
+    ObservedCall observed =
+        new ObservedCall(sessions, List.of(Arguments.required("key", key)), checked);
+    Claim claim = new Claim(sessions, key, checked.afterWaitingSince(observed.started));
+    observed.addMetadata(claim);
+    try {
+      Lock lock = wait.run(claim);
+      observed.endWait();
+      observed.reportGrants(List.of(claim));
+      return lock;
+    } catch (Throwable error) {
+      observed.endWait();
+      observed.reportRefusal(error, claim);
+      throw error;
+    }
+  }
+
+  private static Lock awaitForBlock(Claim claim) throws InterruptedException {
+    claim.isForBlock = true;
+    return await(claim);
+  }
+
+  private static Lock awaitUninterruptibly(Claim claim) {
+    claim.sessions.loop.post(claim::acquire);
+    return Sessions.join(claim.answer);
+  }
+
+  private static Lock await(Claim claim) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    sessions.loop.post(claim::acquire);
+    claim.sessions.loop.post(claim::acquire);
     try {
       return Waits.get(claim.answer);
     } catch (InterruptedException error) {
-      claim.noteUnlock();
-      sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
+      claim.noteUnlock(null);
+      claim.sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
       throw error;
     } catch (ExecutionException error) {
       throw Sessions.forCaller(error.getCause());

@@ -14,6 +14,7 @@ import java.util.LinkedHashMap;
 import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import java.util.function.Consumer;
 import javax.net.ssl.SSLContext;
 
 /**
@@ -60,6 +61,7 @@ public final class ClientOptions {
   boolean isCertInherited = true;
   Duration timeout = Duration.ofSeconds(30);
   boolean followsPartitions;
+  Consumer<Observation> observer;
 
   /**
    * Sets the owner name that other users see on this client's locks. Default: the hostname and
@@ -187,6 +189,19 @@ public final class ClientOptions {
    */
   public ClientOptions followPartitions(boolean follow) {
     followsPartitions = follow;
+    return this;
+  }
+
+  /**
+   * Sets a function that is told when a wait starts, and when a lock is granted, refused, released
+   * or lost. Use it for traces and metrics. See {@link Observation} for the events.
+   *
+   * <p>It runs in the thread that acquires or unlocks the lock, so it sees that thread's trace
+   * context and must be thread-safe. A slow observer delays that call but no renewal. The client
+   * catches whatever the observer throws, and logs the first failure.
+   */
+  public ClientOptions observer(Consumer<Observation> observer) {
+    this.observer = required("observer", observer);
     return this;
   }
 

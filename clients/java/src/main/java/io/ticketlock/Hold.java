@@ -28,6 +28,9 @@ final class Hold implements Ticket.Recipient {
   /** Set if the lock was lost before it was unlocked. */
   LockLostException loss;
 
+  /** Null unless the observer has been told of the grant. Set by the acquiring thread. */
+  volatile ObservedHold observed;
+
   /** The claims that were open when the lock was lost. */
   private List<Claim> lostClaims = List.of();
 
@@ -43,6 +46,9 @@ final class Hold implements Ticket.Recipient {
 
   private boolean hasQueued;
 
+  /** The terms to send: those of the options, or a copy with the observer's metadata. */
+  private LockRequest sentTerms;
+
   /** Set while the lock is held. */
   private Nesting.Entry nestingEntry;
 
@@ -50,6 +56,7 @@ final class Hold implements Ticket.Recipient {
     this.sessions = sessions;
     this.place = place;
     options = claim.options;
+    sentTerms = claim.observedTerms == null ? options.terms : claim.observedTerms;
     isForWork = claim.listener != null;
     waitEnd =
         options.terms.hasWaitTimeout()
@@ -86,7 +93,7 @@ final class Hold implements Ticket.Recipient {
   }
 
   private void createTicket() {
-    ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
+    ticket = new Ticket(this, place.key(), sentTerms, options.autoRenew, waitEnd);
     ticket.margin.isForWork = isForWork;
   }
 
@@ -158,7 +165,17 @@ final class Hold implements Ticket.Recipient {
     }
   }
 
+  /** Stops the observer's clock for the hold. Thread-safe. */
+  void noteLoss() {
+    if (observed != null) {
+      observed.noteEnd();
+    }
+  }
+
   void detach() {
+    if (observed != null) {
+      observed.noteDetach();
+    }
     connection.session.detach(ticket);
     end(null, null);
   }
@@ -235,6 +252,10 @@ final class Hold implements Ticket.Recipient {
         && sessions.partitions.follow(place.key(), error, connection.servers.current(), hops)) {
       sessions.loop.postLater(Partitions.redirectDelay(hops), this::send);
       hops++;
+    } else if (error.reason().equals("INVALID_METADATA") && sentTerms != options.terms) {
+      // The server's limit is below the default, so resend without the observer's metadata.
+      sentTerms = options.terms;
+      sessions.loop.post(this::send);
     } else {
       end(null, error);
     }

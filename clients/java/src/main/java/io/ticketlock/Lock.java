@@ -253,8 +253,14 @@ public final class Lock implements AutoCloseable {
 
   /** Unlocks, and returns true if this call released the lock. */
   private boolean finish(Outcome outcome) {
-    claim.noteUnlock();
-    boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+    claim.noteUnlock(outcome);
+    boolean isFirst;
+    try {
+      isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+    } finally {
+      claim.reportEnd();
+    }
+
     if (Messages.isJobSuccess(ticket.terms, outcome) && !claim.hasJobSucceeded()) {
       String problem =
           "is no longer held, but no server acknowledged the job's success; the job may run again";

@@ -102,6 +102,9 @@ final class Responses {
       case GRANTED -> onGranted(ticket, call, event, now);
       case QUEUED -> {
         ticket.hasResumedWait |= call != null && call.attempts > 1;
+        if (event.getQueued().hasHolder()) {
+          ticket.blocker = event.getQueued().getHolder();
+        }
         WaitStatus status = new WaitStatus(event.getQueued(), event.getWaitDetails());
         notifications.add(() -> ticket.recipient.onQueued(status));
       }

@@ -1,5 +1,6 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.Holder;
 import io.ticketlock.v1.Outcome;
 import java.util.ArrayList;
 import java.util.List;
@@ -32,6 +33,12 @@ final class Run {
   /** The requests made so far, in key order. The granted ones come first. */
   private final List<Claim> claims = new ArrayList<>(1);
 
+  /** The claim whose lock the caller is waiting for or has failed to get, or null. */
+  private Claim awaited;
+
+  /** Null if the client has no observer. */
+  private ObservedCall observed;
+
   private Run(Sessions sessions, LockOptions options, long deadline, boolean isLeader) {
     this.sessions = sessions;
     this.options = Arguments.required("options", options).copy().checked();
@@ -57,7 +64,7 @@ final class Run {
       locks = acquireAll(keys);
       stop.beginWork();
     } catch (InterruptedException | RuntimeException | Error error) {
-      return Ending.refused(abortAcquisition(keys, error));
+      return Ending.refused(refuse(keys, error));
     }
 
     Ending.Result<T> result = call(work, locks);
@@ -97,6 +104,10 @@ final class Run {
   private List<Lock> acquireAll(List<String> keys) throws InterruptedException {
     List<Lock> locks = new ArrayList<>(keys.size());
     long started = Clock.now();
+    if (sessions.observer != null) {
+      observed = new ObservedCall(sessions, keys, options);
+    }
+
     int keysAtOnce = keys.size() > 1 && Chain.allows(options) ? Chain.REQUESTS_MAX : 1;
     while (locks.size() < keys.size()) {
       int next = locks.size();
@@ -107,7 +118,9 @@ final class Run {
       }
 
       Claim claim = claims.get(next);
+      awaited = claim;
       Lock lock = await(claim, keys.size() > 1);
+      awaited = null;
       if (lock == null) {
         // The chain dropped this key and all later ones, so request them again.
         claims.subList(next, claims.size()).clear();
@@ -119,6 +132,12 @@ final class Run {
       }
     }
 
+    if (observed != null) {
+      observed.endWait();
+      observed.reportGrants(claims);
+    }
+
+    // Order: check after the observer has returned, because it may have taken long.
     LockLostException loss = firstOf(findLosses());
     if (loss != null) {
       throw loss.copy();
@@ -130,7 +149,7 @@ final class Run {
   private void checkWanted(String key) throws InterruptedException {
     stop.interrupter.throwIfCancelled();
     if (stop.isPastDeadline()) {
-      throw timeoutError(key, null);
+      throw timeoutError(key, null, null);
     }
   }
 
@@ -140,6 +159,9 @@ final class Run {
       Claim claim = new Claim(sessions, key, request);
       claim.listener = stop;
       claim.isInBlock = true;
+      if (observed != null) {
+        observed.addMetadata(claim);
+      }
       added.add(claim);
     }
     claims.addAll(added);
@@ -161,17 +183,28 @@ final class Run {
       throw Sessions.forCaller(error.getCause());
     } catch (TimeoutException error) {
       TicketlockException outage = claim.outage();
-      throw outage == null ? timeoutError(key, claim.waitStatus) : outage.copy();
+      throw outage == null ? timeoutError(key, claim.waitStatus, claim.blocker) : outage.copy();
     }
   }
 
-  private static NotAcquiredException timeoutError(String key, WaitStatus status) {
+  private static NotAcquiredException timeoutError(String key, WaitStatus status, Holder blocker) {
     String text = "lock " + key + " was not acquired before the call timed out";
     WaitStatus.Freeze freeze = status == null ? null : status.freeze().orElse(null);
     if (freeze != null) {
       text += ": frozen until %s by %s: %s".formatted(freeze.until(), freeze.by(), freeze.reason());
     }
-    return new NotAcquiredException("WAIT_TIMEOUT", text);
+    return new NotAcquiredException("WAIT_TIMEOUT", text + Holders.describeLast(blocker), blocker);
+  }
+
+  /** Calls {@link #abortAcquisition} first, so that a slow observer does not keep any key held. */
+  private Ending.Refusal refuse(List<String> keys, Throwable error) {
+    if (observed == null) {
+      return abortAcquisition(keys, error);
+    }
+    observed.endWait();
+    Ending.Refusal refusal = abortAcquisition(keys, error);
+    observed.reportRefusal(refusal.error(), awaited);
+    return refusal;
   }
 
   /**
@@ -256,7 +289,7 @@ final class Run {
     for (int index = 0; index < unlocks.length; index++) {
       Claim claim = claims.get(index);
       claim.isInBlock = false;
-      claim.noteUnlock();
+      claim.noteUnlock(outcome);
       CompletableFuture<Boolean> result = new CompletableFuture<>();
       unlocks[index] = result;
       tasks.add(
@@ -272,6 +305,7 @@ final class Run {
     if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
       awaitUnlocks(all, Clock.now() + UNLOCK_WAIT_NANOS);
     }
+    claims.forEach(Claim::reportEnd);
   }
 
   /** Waits for the unlocks. Returns false if the deadline passes or the thread is interrupted. */

@@ -40,6 +40,9 @@ final class Sessions {
   final Log log;
   final Partitions partitions;
 
+  /** Null if the application has set none. Only for the application's threads. */
+  final Observer observer;
+
   /** Locks that are held or requested. */
   final Set<Hold> holds = new HashSet<>();
 
@@ -73,6 +76,7 @@ final class Sessions {
   Sessions(Settings settings) {
     this.settings = settings;
     log = settings.log;
+    observer = settings.observer;
     callbacks = new Callbacks(log);
     partitions = new Partitions(settings);
   }
@@ -127,6 +131,24 @@ final class Sessions {
     RenewRequest request = RenewRequest.newBuilder().addItems(item).build();
     Message response = ask(result -> call(item.getKey(), request, result, 0));
     return ((RenewResponse) response).getResults(0);
+  }
+
+  /**
+   * Returns whether a reentrant request of the current thread would be granted or rejected without
+   * contacting a server. Waits uninterruptibly for the loop.
+   */
+  boolean askIfReentry(String key) {
+    Hold.Place place = new Hold.Place(Thread.currentThread(), key);
+    return ask(result -> result.complete(findHeld(place) != null || lost.find(place) != null));
+  }
+
+  /** Returns the thread's lock on the key, or null if it has none or its lease has expired. */
+  Hold findHeld(Hold.Place place) {
+    Hold hold = own.get(place);
+    if (hold != null) {
+      hold.expireIfDue();
+    }
+    return hold == null || hold.loss != null ? null : hold;
   }
 
   /**

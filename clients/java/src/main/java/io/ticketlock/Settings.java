@@ -23,6 +23,10 @@ final class Settings {
   final boolean followsPartitions;
   final Token token;
   final Headers headers;
+
+  /** Null if the application has set none. */
+  final Observer observer;
+
   private final Tls tls;
 
   Settings(String endpoints, ClientOptions options) {
@@ -30,6 +34,7 @@ final class Settings {
     owner = options.owner;
     timeout = Clock.nanos(options.timeout);
     followsPartitions = options.followsPartitions;
+    observer = options.observer == null ? null : new Observer(options.observer);
     tls = new Tls(options, log);
     token = new Token(options, this.endpoints, log);
     headers = new Headers(options.headers, token.exists());

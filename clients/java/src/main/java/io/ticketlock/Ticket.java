@@ -1,6 +1,7 @@
 package io.ticketlock;
 
 import com.google.protobuf.ByteString;
+import io.ticketlock.v1.Holder;
 import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Lost;
@@ -139,6 +140,9 @@ final class Ticket {
 
   /** True if a server has reported a queue position or a grant. */
   boolean wasInQueue;
+
+  /** The holder from the latest queue update that named one, or null. */
+  Holder blocker;
 
   /** True if the request was resent on the current stream, and the server reported it as queued. */
   boolean hasResumedWait;
@@ -377,14 +381,19 @@ final class Ticket {
     if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
       return new AlreadyDoneException("ALREADY_DONE", text);
     }
+
+    Holder holder = null;
     if (refused.getObstacle().hasHolder()) {
-      String owner = refused.getObstacle().getHolder().getOwner();
-      text += ": held by " + (owner.isEmpty() ? "another client" : owner);
+      holder = refused.getObstacle().getHolder();
+      text += ": " + Holders.describe(holder);
     } else if (refused.getObstacle().hasOperator()) {
       Operator operator = refused.getObstacle().getOperator();
       text += ": " + operator.getBy() + ": " + operator.getMessage();
+    } else if (refused.getReason() == RefusedReason.REFUSED_REASON_WAIT_TIMEOUT) {
+      holder = blocker;
+      text += Holders.describeLast(holder);
     }
-    return new NotAcquiredException(name(refused.getReason()), text);
+    return new NotAcquiredException(name(refused.getReason()), text, holder);
   }
 
   /**

@@ -6,6 +6,7 @@ import com.google.rpc.ErrorInfo;
 import com.google.rpc.RetryInfo;
 import io.grpc.Metadata;
 import io.grpc.Status;
+import io.ticketlock.v1.Holder;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.SessionError;
 import java.time.Duration;
@@ -75,8 +76,9 @@ public class TicketlockException extends RuntimeException {
     if (this instanceof AlreadyDoneException) {
       return copyAs(AlreadyDoneException::new);
     }
-    if (this instanceof NotAcquiredException) {
-      return copyAs(NotAcquiredException::new);
+    if (this instanceof NotAcquiredException refusal) {
+      Holder holder = refusal.holder().orElse(null);
+      return copyAs((name, message) -> new NotAcquiredException(name, message, holder));
     }
     if (this instanceof UnavailableException) {
       return asUnavailable();
