@@ -215,6 +215,7 @@ typescript() {
   if [ ! -e "$built" ] || [ -n "$(find clients/typescript/{src,build.js,*.json} -newer "$built")" ]; then
     npm run build --prefix clients/typescript --silent
   fi
+  node_packages clients/typescript/examples
   node_packages tools/benches/clients/typescript
 }
 

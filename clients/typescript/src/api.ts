@@ -78,6 +78,14 @@ const promotion = message({
   by: [3, text],
   reason: [4, text],
 });
+const holder = message({
+  owner: [1, text],
+  fencingToken: [3, integer],
+  mode: [4, mode],
+  held: [7, duration],
+  leaseLeft: [8, duration],
+  metadata: [10, entries],
+});
 const refused = message({
   reason: [
     1,
@@ -96,7 +104,7 @@ const refused = message({
   obstacle: [
     2,
     message({
-      holder: [1, message({ owner: [1, text] })],
+      holder: [1, holder],
       operator: [4, message({ by: [1, text], message: [2, text] })],
     }),
   ],
@@ -143,13 +151,6 @@ const renewResult = message({
 });
 
 const getLockRequest = message({ key: [1, text], waitersLimit: [3, integer] });
-const holder = message({
-  owner: [1, text],
-  fencingToken: [3, integer],
-  mode: [4, mode],
-  leaseLeft: [8, duration],
-  metadata: [10, entries],
-});
 const waiter = message({
   owner: [1, text],
   mode: [4, mode],
@@ -193,7 +194,7 @@ const sessionRequest = message({
 const sessionEvent = message({
   id: [1, integer],
   asOf: [2, integer],
-  queued: [3, message({ position: [2, integer] })],
+  queued: [3, message({ position: [2, integer], holder: [6, holder] })],
   granted: [
     4,
     message({
@@ -308,6 +309,7 @@ export const RETRY_INFO = message({ retryDelay: [1, duration] });
 
 export type Outcome = ValueOf<typeof outcome>;
 export type LockRequest = ValueOf<typeof lockRequest>;
+export type HolderMessage = ValueOf<typeof holder>;
 export type Refused = ValueOf<typeof refused>;
 export type UnlockResponse = ValueOf<typeof unlockResponse>;
 export type RenewResult = ValueOf<typeof renewResult>;

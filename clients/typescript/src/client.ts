@@ -20,6 +20,7 @@ import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { ignoreUnavailable, newRequestId, type Lock } from "./lock.js";
 import { Metadata } from "./metadata.js";
+import { Observer, type Observation } from "./observer.js";
 import { CLIENT_OPTIONS } from "./option-names.js";
 import {
   checkCallback,
@@ -97,6 +98,17 @@ export interface ClientOptions extends Credentials, Hooks {
    * that own the key, and remembers them for later requests.
    */
   followPartitions?: boolean;
+  /**
+   * A function for tracing and metrics. It is called when a request starts to wait, and when its lock is granted, refused, released or
+   * lost. See `Observation` for the events.
+   *
+   * It runs synchronously in the async context of your call, so it sees your active span. Keep it fast: blocking the event loop also blocks
+   * lease renewal. The client never awaits its result, and emits its errors as process warnings with the code `TICKETLOCK_OBSERVER`.
+   *
+   * `runMany` reports `granted` only once it holds all its keys, and otherwise `refused` for all of them. `lead` reports each attempt to
+   * become the leader as a separate request. Re-entries, `renew` and `unlockToken` report nothing.
+   */
+  observer?: (observation: Observation) => unknown;
 }
 
 /** The callback that `withLock` runs while holding the lock. */
@@ -143,6 +155,9 @@ export class Client {
       ) ?? Infinity;
     const followsPartitions =
       toFlag("followPartitions", options.followPartitions) ?? false;
+    const observer = options.observer
+      ? new Observer(options.observer)
+      : undefined;
     const token =
       ownTokenSource(options, this.timeoutMs) ??
       tokenSource(options, urls.map(parseEndpoint));
@@ -159,7 +174,12 @@ export class Client {
       this.owner,
       this.timeoutMs,
     );
-    this[DISPATCHER] = new Dispatcher(this, partitions, followsPartitions);
+    this[DISPATCHER] = new Dispatcher(
+      this,
+      partitions,
+      followsPartitions,
+      observer,
+    );
   }
 
   /**
@@ -291,7 +311,7 @@ export class Client {
   lock(key: string, options?: LockOptions): Promise<Lock> {
     try {
       const request = checkRequest(key, options, "wait");
-      return this[DISPATCHER].acquire(request, options ?? {});
+      return this[DISPATCHER].lock(request, options ?? {});
     } catch (error) {
       return Promise.reject(error);
     }
@@ -308,7 +328,7 @@ export class Client {
   async tryLock(key: string, options?: LockOptions): Promise<Lock | null> {
     try {
       const request = checkRequest(key, options, "try");
-      return await this[DISPATCHER].acquire(request, options ?? {});
+      return await this[DISPATCHER].lock(request, options ?? {});
     } catch (error) {
       if (error instanceof NotAcquired && !isSkip(error)) {
         return null;
@@ -347,10 +367,7 @@ export class Client {
     if (hold) {
       hold.reenter(request);
     } else {
-      hold = new Hold(
-        await this[DISPATCHER].acquire(request, options),
-        request,
-      );
+      hold = new Hold(await this[DISPATCHER].lock(request, options), request);
       scope = new Scope(this[DISPATCHER]);
       scope.add(hold);
     }

@@ -11,6 +11,7 @@ import {
   keepAlive,
 } from "./process-lifetime.js";
 import { keptOptions, LEAVE_MS, Lock, type Owner } from "./lock.js";
+import type { Observer } from "./observer.js";
 import {
   toFlag,
   toRequest,
@@ -18,6 +19,7 @@ import {
   type WithLockOptions,
 } from "./options.js";
 import type { Partition, Partitions } from "./partitions.js";
+import { WaitReport } from "./reports.js";
 import { RETRY_MS } from "./servers.js";
 import {
   currentScope,
@@ -47,6 +49,7 @@ export class Dispatcher {
     private readonly owner: Owner,
     readonly partitions: Partitions,
     private readonly followsPartitions: boolean,
+    readonly observer?: Observer,
   ) {}
 
   /** Validates and copies the options of a `run`, `runMany` or `lead` call. */
@@ -88,6 +91,13 @@ export class Dispatcher {
       this.running.delete(cancellation);
       cancellation.dispose();
     }
+  }
+
+  /** Acquires the lock of a `lock`, `tryLock` or `withLock` call. */
+  lock(request: Request, options: LockOptions): Promise<Lock> {
+    return this.observer
+      ? this.lockObserved(this.observer, request, options)
+      : this.acquire(request, options);
   }
 
   /**
@@ -141,6 +151,10 @@ export class Dispatcher {
           request.message.queuesAgain = undefined;
           continue;
         }
+        // The server's limit on metadata can be lower than the default.
+        if (request.report?.dropMetadata(error)) {
+          continue;
+        }
         const signal = wait?.signal ?? options.signal;
         await this.follow(key, partition, error, hops, signal);
         hops += 1;
@@ -189,6 +203,31 @@ export class Dispatcher {
     // A callback cannot wait for itself. The closing finishes in the background, once it has exited and released its lock.
     own.forEach((lock) => this.locksInClose.add(lock));
     return Promise.race([this.closing, this.drained(this.locksInClose)]);
+  }
+
+  private async lockObserved(
+    observer: Observer,
+    request: Request,
+    options: LockOptions,
+  ): Promise<Lock> {
+    const report = new WaitReport(observer, [request]);
+    let lock: Lock;
+    try {
+      lock = await this.acquire(report.requests[0]!, options);
+    } catch (error) {
+      report.onRefused(error, 0, options.signal);
+      report.reportRefusals();
+      throw error;
+    }
+
+    report.reportGrants([lock]);
+    // The observer may have blocked the event loop for longer than the lease.
+    lock.checkLease();
+    if (!lock.isHeld) {
+      await lock.finish(undefined).catch(() => undefined);
+      lock.checkHeld();
+    }
+    return lock;
   }
 
   /** Waits until the `run`, `runMany` and `lead` calls have settled, and all locks but the `ignored` ones are released. */

@@ -2,7 +2,13 @@
 
 import { inspect } from "node:util";
 
-import { toRecord, type Refused, type SessionEvent } from "./api.js";
+import {
+  toRecord,
+  type HolderMessage,
+  type Refused,
+  type SessionEvent,
+} from "./api.js";
+import { toHolder, type Holder } from "./info.js";
 import { tokenRemedy } from "./remedies.js";
 
 /** The gRPC status code names, indexed by code. */
@@ -34,6 +40,9 @@ const TRANSIENT_CODES = [
 
 /** Error messages truncate a key to this length, because an invalid key can be arbitrarily long. */
 const KEY_LENGTH_MAX = 200;
+
+/** Control characters, line separators and bidirectional controls, with which a holder's name or metadata could forge a log line. */
+const CONTROLS = /[\p{Cc}\u2028-\u202e\u2066-\u2069]/gu;
 
 /** The text for each reason code in an error message. All clients use the same words. */
 const LOSS_CAUSES: Record<string, string> = {
@@ -101,7 +110,15 @@ export class TicketlockError extends Error {
 export class Unavailable extends TicketlockError {}
 
 /** The lock could not be acquired, for example because another client holds it. */
-export class NotAcquired extends TicketlockError {}
+export class NotAcquired extends TicketlockError {
+  /**
+   * For `WAIT_TIMEOUT` and `WOULD_WAIT`: the holder that the message names, if any. Its owner and metadata are empty if this client lacks
+   * permission to inspect the key.
+   *
+   * The property is not enumerable, which keeps it out of logs: the metadata can contain a command line.
+   */
+  declare readonly holder?: Holder;
+}
 
 /** A job with the same key and `once` ID has already succeeded, so this one is skipped. */
 export class AlreadyDone extends NotAcquired {}
@@ -256,10 +273,14 @@ export function refusalText(key: string, reason: string): string {
   return `lock ${key} was not acquired${cause ? `: ${cause}` : ""}`;
 }
 
-/** Returns the error for a rejected lock request. The message says who is blocking the key, if the server reported that. */
+/**
+ * Returns the error for a rejected lock request. The message says who is blocking the key, if the server reported that.
+ * `queuedBehind` is the holder in the request's last queue update.
+ */
 export function notAcquired(
   key: string,
   { reason = "UNSPECIFIED", obstacle, freeze, winner }: Refused,
+  queuedBehind?: HolderMessage,
 ): NotAcquired {
   const owner = winner?.owner;
   const details = owner ? { metadata: { winner: owner } } : {};
@@ -271,17 +292,46 @@ export function notAcquired(
     return new NotAcquired("DISCONNECTED", refusalText(key, "DISCONNECTED"));
   }
   let text = refusalText(key, reason);
+  let holder: Holder | undefined;
   if (freeze) {
     const until = new Date(freeze.until ?? 0)
       .toISOString()
       .replace(".000Z", "Z");
     text += `: frozen until ${until} by ${freeze.by}: ${freeze.reason ?? ""}`;
   } else if (obstacle?.holder) {
-    text += `: held by ${obstacle.holder.owner || "another client"}`;
+    holder = toHolder(obstacle.holder);
+    text += `: ${describeHolder(holder)}`;
   } else if (obstacle?.operator) {
     text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
+  } else if (queuedBehind && reason === "WAIT_TIMEOUT") {
+    holder = toHolder(queuedBehind);
+    text += `: ${describeHolder(holder)} when the request was queued or last updated`;
   }
-  return new NotAcquired(reason, text, details);
+  const error = new NotAcquired(reason, text, details);
+  return Object.defineProperty(error, "holder", { value: holder });
+}
+
+/** Describes a holder in an error message. Omits the `command` entry of its metadata, because a command line can contain secrets. */
+function describeHolder({
+  owner,
+  heldMs,
+  fencingToken,
+  metadata,
+}: Holder): string {
+  const time =
+    heldMs < 1000
+      ? `${Math.floor(heldMs)}ms`
+      : `${(heldMs / 1000).toFixed(1)}s`;
+  let text = `held by ${owner || "another client"} for ${time} with fencing token ${fencingToken}`;
+  const names = Object.keys(metadata).filter((name) => name !== "command");
+  if (names.length > 0) {
+    const entries = names.sort().map((name) => `${name}=${metadata[name]}`);
+    text += ` (${entries.join(", ")})`;
+  }
+  return text.replace(
+    CONTROLS,
+    (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
 }
 
 export function invalidTtl(ttlMs: number | undefined): TicketlockError {

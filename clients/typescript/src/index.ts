@@ -24,4 +24,5 @@ export type {
   Waiter,
 } from "./info.js";
 export type { Lock } from "./lock.js";
+export type { Observation } from "./observer.js";
 export type { LockOptions, UnlockOptions, WithLockOptions } from "./options.js";

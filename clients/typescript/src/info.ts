@@ -1,6 +1,11 @@
 // Public types for what the server reports about a key, and their conversion from protocol messages.
 
-import { toRecord, type GetLockResponse, type SessionEvent } from "./api.js";
+import {
+  toRecord,
+  type GetLockResponse,
+  type HolderMessage,
+  type SessionEvent,
+} from "./api.js";
 
 interface Ticket {
   owner: string;
@@ -10,6 +15,8 @@ interface Ticket {
 
 export interface Holder extends Ticket {
   fencingToken: number;
+  /** The time since the grant. */
+  heldMs: number;
   leaseLeftMs: number;
 }
 
@@ -83,25 +90,29 @@ export function toWaitDetails({
 export function toLockInfo({
   lock: { holders = [], waiters = [], waitersTotal = 0 } = {},
 }: GetLockResponse): LockInfo {
-  const toTicket = ({
-    owner = "",
-    mode,
-    metadata,
-  }: (typeof holders | typeof waiters)[number]): Ticket => ({
-    owner,
-    mode: mode as Ticket["mode"],
-    metadata: toRecord(metadata),
-  });
   return {
-    holders: holders.map((holder) => ({
-      ...toTicket(holder),
-      fencingToken: holder.fencingToken ?? 0,
-      leaseLeftMs: holder.leaseLeft ?? 0,
-    })),
+    holders: holders.map(toHolder),
     waiters: waiters.map((waiter) => ({
       ...toTicket(waiter),
       waitedMs: waiter.waited ?? 0,
     })),
     waitersTotal,
   };
+}
+
+export function toHolder(holder: HolderMessage): Holder {
+  return {
+    ...toTicket(holder),
+    fencingToken: holder.fencingToken ?? 0,
+    heldMs: holder.held ?? 0,
+    leaseLeftMs: holder.leaseLeft ?? 0,
+  };
+}
+
+function toTicket({
+  owner = "",
+  mode,
+  metadata,
+}: Pick<HolderMessage, "owner" | "mode" | "metadata">): Ticket {
+  return { owner, mode: mode as Ticket["mode"], metadata: toRecord(metadata) };
 }

@@ -36,6 +36,7 @@ import {
   type LockOptions,
   type UnlockOptions,
 } from "./options.js";
+import type { LockReport } from "./reports.js";
 import { outsideOfScopes } from "./scopes.js";
 
 /** How long `close` and process exit wait for background unlocks, at most. */
@@ -484,6 +485,26 @@ export class Lock {
 
   /** @internal Releases the lock with this outcome. If an unlock is already in progress, waits for that one. */
   finish(outcome: Outcome | undefined): Promise<void> {
+    const { report } = this.ticket.request;
+    if (!report) {
+      return this.startUnlock(outcome);
+    }
+    report.onHoldEnded();
+    // The handler runs in the caller's async context.
+    return this.startUnlock(outcome).finally(() => this.reportEnd(report));
+  }
+
+  private reportEnd(report: LockReport): void {
+    const { unlock } = this.ticket;
+    const loss = this.loss ?? unlock?.earlyLoss;
+    // A loss is reported when the last callback under the lock exits, which calls `finish` again.
+    const isEarly = loss && this.isUsed;
+    if (!isEarly && !unlock?.isDetach) {
+      report.reportEnd(loss, unlock?.outcome);
+    }
+  }
+
+  private startUnlock(outcome: Outcome | undefined): Promise<void> {
     if (this.hasJobFailed) {
       outcome = { status: "FAILURE", note: outcome?.note };
     }
@@ -691,6 +712,7 @@ export class Lock {
     // Wake the pending `extend` calls, which then throw because the lock is no longer held.
     this.extensions?.forEach((result) => result.resolve());
     if (loss) {
+      this.ticket.request.report?.onHoldEnded();
       this.guards?.forEach((guard) => guard.onLost(loss, this.key));
       outsideOfScopes(() => this.controller?.abort(loss));
     }

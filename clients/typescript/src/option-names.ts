@@ -94,6 +94,7 @@ export const CLIENT_OPTIONS = new OptionNames<ClientOptions>(
     tokenFunction: true,
     tls: true,
     headers: true,
+    observer: true,
   },
   new Map([
     ["endpoint", FIRST_ARGUMENT],

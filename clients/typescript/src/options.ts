@@ -234,9 +234,7 @@ export function toRequest(
     bytes += JOB_BYTES + Buffer.byteLength(once ?? "");
   }
   if (metadata) {
-    for (const entry of metadata) {
-      bytes += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
-    }
+    bytes += entriesBytes(metadata);
   }
   return {
     key,
@@ -246,6 +244,17 @@ export function toRequest(
     autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
     isForWork: false,
   };
+}
+
+/** Returns an upper bound on the encoded size of metadata entries. */
+export function entriesBytes(
+  entries: { key: string; value: string }[],
+): number {
+  let bytes = 0;
+  for (const { key, value } of entries) {
+    bytes += ENTRY_BYTES + Buffer.byteLength(key + value);
+  }
+  return bytes;
 }
 
 /**

@@ -602,6 +602,7 @@ export class Session {
       this.cancel(ticket);
     } else if (queued) {
       ticket.phase = "waiting";
+      ticket.request.blocker = queued.holder;
       this.notify(ticket, {
         kind: "queued",
         ahead: queued.position ?? 0,
@@ -646,7 +647,10 @@ export class Session {
     ) {
       this.lose(ticket, "NOT_ACKED", refusalText(key, "DISCONNECTED"));
     } else if (refused) {
-      this.end(ticket, { kind: "failed", error: notAcquired(key, refused) });
+      const { request } = ticket;
+      const refusal = notAcquired(key, refused, request.blocker);
+      request.blocker = refused.obstacle?.holder ?? request.blocker;
+      this.end(ticket, { kind: "failed", error: refusal });
     }
   }
 
@@ -997,11 +1001,12 @@ function keepsCallerWaiting({ phase, isChained }: Ticket): boolean {
  * timeout, so after an outage, even a healthy server reports the timeout late.
  */
 function overdueError(ticket: Ticket): TicketlockError {
+  const { key, blocker } = ticket.request;
   const hasResumedWait =
     ticket.phase === "waiting" &&
     ticket.attachment === "queued" &&
     ticket.attempts > 1;
   return hasResumedWait
-    ? notAcquired(ticket.request.key, { reason: "WAIT_TIMEOUT" })
+    ? notAcquired(key, { reason: "WAIT_TIMEOUT" }, blocker)
     : noResponse();
 }

@@ -1,8 +1,14 @@
 // A session's state for one lock, from the request until its release or loss.
 
-import type { LockRequest, Outcome, SessionEvent } from "./api.js";
+import type {
+  HolderMessage,
+  LockRequest,
+  Outcome,
+  SessionEvent,
+} from "./api.js";
 import type { LockLost, TicketlockError } from "./errors.js";
 import { Margin } from "./margin.js";
+import type { LockReport } from "./reports.js";
 
 /** A lock request with validated options. The same object is reused if the request is retried in another session. */
 export interface Request {
@@ -16,6 +22,10 @@ export interface Request {
   autoRenew: boolean;
   /** True if the request comes from `run`, `runMany` or `lead`. */
   isForWork: boolean;
+  /** The holder in the refusal, or else in the last queue update. Set by the session. */
+  blocker?: HolderMessage;
+  /** Only set if the client has an observer. */
+  report?: LockReport;
 }
 
 /** An operator's request that the holder release its lock. The lock is revoked if it is still held after `withinMs`. */

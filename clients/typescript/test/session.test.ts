@@ -265,6 +265,24 @@ test("a wait that was resumed after an outage times out without blaming the serv
   assert(driver.sent().includes("unlock resumed"));
 });
 
+test("a timeout that the client ends itself names the holder of the last queue update", () => {
+  const driver = new Driver();
+  driver.request("a", { waitTimeoutMs: 1_000 });
+  driver.answer({ queued: { holder: { owner: "bob" } } });
+  driver.reconnect();
+  driver.answer({
+    queued: { holder: { owner: "eve", held: 2_140, fencingToken: 7 } },
+  });
+  driver.told();
+
+  driver.wait(20_000);
+  const { notification } = driver.session.notifications[0]!;
+  assert.equal(
+    notification.kind === "failed" && notification.error.message,
+    "WAIT_TIMEOUT: lock a was not acquired: the wait timed out: held by eve for 2.1s with fencing token 7 when the request was queued or last updated",
+  );
+});
+
 test("late responses after a reconnect do not delay the loss", () => {
   const driver = new Driver();
   const ticket = driver.request("a");

@@ -1,5 +1,6 @@
 // The agent for `run`, `runMany` and `lead`, which the scenarios in tests/client_scenarios of the repository control.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { EventEmitter, on } from "node:events";
 import { createInterface } from "node:readline";
 
@@ -14,7 +15,9 @@ const ORDERS = ["return", "fail", "succeed", "close_in"];
 
 const client = new Client(undefined, {
   timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
+  observer: process.env.AGENT_OBSERVER === undefined ? undefined : observe,
 });
+const callName = new AsyncLocalStorage();
 const callers = new Map();
 /** The commands for running work. Each event has the name of a call. */
 const orders = new EventEmitter();
@@ -22,6 +25,43 @@ const orders = new EventEmitter();
 class ApplicationError extends Error {}
 
 const timestamp = () => (process.env.AGENT_TIMESTAMPS ? ` @${Date.now()}` : "");
+
+function observe({
+  kind,
+  key,
+  fencingToken,
+  waitedMs,
+  heldMs,
+  result,
+  blocker,
+  metadata,
+}) {
+  const times = `waited=${Math.floor(waitedMs)} held=${Math.floor(heldMs)}`;
+  const holder = blocker
+    ? `${blocker.owner}/${blocker.metadata.trace ?? "-"}`
+    : "-";
+  console.log(
+    `@${key} ${kind} call=${callName.getStore() ?? "-"} token=${fencingToken} ${times} result=${result || "-"} blocker=${holder}`,
+  );
+  if (kind === "waiting") {
+    metadata.trace = `of-${key}`;
+    metadata.label = "observer";
+  }
+
+  if (key.startsWith("large/") && kind === "waiting") {
+    metadata.padding = "x".repeat(1024);
+  } else if (key.startsWith("throw/")) {
+    const error = new ApplicationError("a planned failure");
+    if (kind === "waiting" || kind === "released") {
+      throw error;
+    }
+    return Promise.reject(error);
+  } else if (key.startsWith("block/") && kind === "granted") {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_000);
+  } else if (key.startsWith("hang/")) {
+    return new Promise(() => undefined);
+  }
+}
 
 function describeGrant({ key, fencingToken, lowestValid, previousOutcome }) {
   return `${key}=${fencingToken}/${lowestValid}/${previousOutcome.status.toLowerCase()}`;
@@ -89,6 +129,9 @@ function toOptions(name, settings) {
     shared: settings.has("shared"),
     reentrant: settings.has("reentrant"),
   };
+  if (settings.has("label")) {
+    options.metadata = { label: settings.get("label") };
+  }
   for (const [setting, option] of Object.entries(DURATIONS)) {
     if (settings.has(setting)) {
       options[option] = Number(settings.get(setting));
@@ -120,7 +163,7 @@ function call({ action, name, key, settings }) {
 /** Prints the result of the call, and returns its error if it has one. */
 async function callAndReport(command) {
   try {
-    await call(command);
+    await callName.run(command.name, call, command);
     console.log(`${command.name} finished ok`);
   } catch (error) {
     console.log(`${command.name} ${describeError(error)}`);

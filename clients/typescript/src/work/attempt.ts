@@ -4,6 +4,9 @@
 // ending.ts the result.
 
 import { clock } from "../clock.js";
+import { WaitReport } from "../reports.js";
+import { findHold } from "../scopes.js";
+import type { Request } from "../ticket.js";
 import type { Cancellation } from "./cancellation.js";
 import {
   isCutShort,
@@ -23,6 +26,10 @@ export async function attempt<T>(
   plan: Plan<T>,
   cancellation: Cancellation,
 ): Promise<Ending<T>> {
+  const report = reportWaiting(plan);
+  if (report) {
+    plan = { ...plan, requests: report.requests };
+  }
   const stop = new Stop(plan);
   const group = new LockGroup(plan, stop);
   let result: Result<T>;
@@ -43,6 +50,7 @@ export async function attempt<T>(
       // A re-entry may not have awaited anything yet. Yield, because a callback must never start before the call has returned its promise.
       await Promise.resolve();
     }
+    report?.reportGrants(group.locks);
 
     // Order: there must be no `await` between these checks and the start of the callback.
     group.checkLeases();
@@ -54,6 +62,7 @@ export async function attempt<T>(
     result = { kind: "returned", value };
   } catch (error) {
     result = { kind: beganAt === undefined ? "refused" : "threw", error };
+    report?.onRefused(error, group.locks.length, plan.signal);
   }
   stop.endWork();
 
@@ -88,6 +97,7 @@ export async function attempt<T>(
   }
   cancellation.onCause = undefined;
   group.clearWaitLimit();
+  report?.reportRefusals();
 
   return {
     result,
@@ -97,4 +107,17 @@ export async function attempt<T>(
     isReentry: group.isReentry,
     workMs,
   };
+}
+
+/** Tells the client's observer, if there is one, that the attempt starts to wait. */
+function reportWaiting(plan: Plan<unknown>): WaitReport | undefined {
+  const { observer } = plan.client;
+  return observer && new WaitReport(observer, plan.requests, reentryTest(plan));
+}
+
+function reentryTest({
+  client,
+  isReentrant,
+}: Plan<unknown>): (request: Request) => boolean {
+  return ({ key }) => isReentrant && findHold(client, key) !== undefined;
 }

@@ -2,6 +2,7 @@
 
 import type { Chain, ChainedRequest } from "../chain.js";
 import type { Lock } from "../lock.js";
+import type { Observer } from "../observer.js";
 import type { LockOptions } from "../options.js";
 import type { Partitions } from "../partitions.js";
 import type { Scope } from "../scopes.js";
@@ -10,6 +11,7 @@ import type { Request } from "../ticket.js";
 export interface Plan<T> {
   client: {
     readonly partitions: Partitions;
+    readonly observer?: Observer;
     acquire(
       request: Request,
       options: LockOptions,
