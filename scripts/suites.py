@@ -108,6 +108,7 @@ QUICK = Suite(
         "clients/python/tests/test_client_messages.py",
         "clients/python/tests/test_client_names.py",
         "clients/python/tests/test_client_nginx.py",
+        "clients/python/tests/test_client_observer.py",
         "clients/python/tests/test_client_pools.py",
         "clients/python/tests/test_client_proxies.py",
         "clients/python/tests/test_client_runtimes.py",

@@ -158,6 +158,33 @@ def greenlets() -> None:
     fork()
 
 
+def observer_with_greenlets() -> None:
+    """The observer runs in the caller's greenlet, and one that yields does not stop renewals."""
+    import gevent
+
+    seen = []
+
+    def observe(event: ticketlock.Observation) -> None:
+        seen.append((event.kind, gevent.getcurrent()))
+        if event.kind == "granted":
+            gevent.sleep(3)
+
+    with ticketlock.Client(observer=observe) as observed:
+        caller = gevent.spawn(observed.run, "k", lambda lock, _: lock.is_held, ttl=2)
+        assert caller.get()
+    assert seen == [(kind, caller) for kind in ("waiting", "granted", "released")], seen
+
+
+def observer_with_fork() -> None:
+    """A child reports nothing about its parent's lock."""
+    kinds = []
+    with ticketlock.Client(observer=lambda it: kinds.append(it.kind)) as observed:
+        if not (child := observed.run("k", lambda *_: os.fork())):
+            sys.exit(kinds != ["waiting", "granted"])
+        assert os.waitpid(child, 0)[1] == 0
+    assert kinds == ["waiting", "granted", "released"], kinds
+
+
 def signal_exit_with_greenlets() -> None:
     """A job that gevent's signal handler interrupts has not succeeded, so it can run again."""
     import gevent

@@ -53,6 +53,12 @@ class RuntimeTest(TestCase):
     def test_a_fork_in_the_work(self) -> None:
         self.check("fork_in_work")
 
+    def test_an_observer_with_gevent(self) -> None:
+        self.check("observer_with_greenlets")
+
+    def test_an_observer_with_a_fork(self) -> None:
+        self.check("observer_with_fork")
+
     def test_multiprocessing(self) -> None:
         self.check("pool")
 

@@ -5,6 +5,7 @@ Its argument is `blocking` or `asyncio`.
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import os
 import queue
@@ -12,7 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import ticketlock
@@ -27,6 +28,7 @@ TIMES = {
 }
 TIMEOUT_SECONDS = int(os.environ.get("AGENT_TIMEOUT_MS", "30000")) / 1000
 POLL_SECONDS = 0.01
+call_name = contextvars.ContextVar("call_name", default="-")
 
 
 class WorkError(Exception):
@@ -38,6 +40,33 @@ def report(*words: object) -> None:
         words += (f"@{time.time_ns() // 1_000_000}",)
     # One write, so that the lines of threads do not mix.
     os.write(1, (" ".join(map(str, words)) + "\n").encode())
+
+
+def observe(event: ticketlock.Observation) -> object:
+    blocker = "-"
+    if event.blocker:
+        blocker = f"{event.blocker.owner}/{event.blocker.metadata.get('trace', '-')}"
+    report(
+        f"@{event.key} {event.kind} call={call_name.get()} token={event.fencing_token}",
+        f"waited={int(event.waited * 1000)} held={int(event.held * 1000)}",
+        f"result={event.result or '-'} blocker={blocker}",
+    )
+    if event.kind == "waiting":
+        event.metadata.update(trace=f"of-{event.key}", label="observer")
+
+    match event.key.partition("/")[0], event.kind:
+        case "large", "waiting":
+            event.metadata["padding"] = "x" * 1024
+        case "throw", _:
+            raise WorkError("a planned failure")
+        case "block", "granted":
+            time.sleep(3)
+        case "hang", _:
+            return asyncio.Future() if sys.argv[1] == "asyncio" else Future()
+    return None
+
+
+OBSERVER = observe if "AGENT_OBSERVER" in os.environ else None
 
 
 class Call:
@@ -54,6 +83,8 @@ class Call:
             word, _, value = option.partition("=")
             if word in TIMES:
                 self.options[TIMES[word]] = int(value) / 1000
+            elif word == "label":
+                self.options["metadata"] = {"label": value}
             elif word == "sequence":
                 self.options[word] = int(value)
             else:
@@ -101,6 +132,7 @@ class Call:
 
     @contextlib.contextmanager
     def reporting_result(self) -> Iterator[None]:
+        token = call_name.set(self.name)
         try:
             yield
             report(self.name, "finished ok")
@@ -108,6 +140,8 @@ class Call:
             report(self.name, describe(error))
             if self.escalates:
                 raise
+        finally:
+            call_name.reset(token)
 
 
 def describe(error: BaseException) -> str:
@@ -129,7 +163,7 @@ def describe(error: BaseException) -> str:
 
 class BlockingAgent:
     def __init__(self) -> None:
-        self.client = ticketlock.Client(timeout=TIMEOUT_SECONDS)
+        self.client = ticketlock.Client(timeout=TIMEOUT_SECONDS, observer=OBSERVER)
 
     def start(self, call: Call) -> None:
         threading.Thread(target=self.perform, args=[call]).start()
@@ -167,7 +201,7 @@ class BlockingAgent:
 
 class AsyncioAgent:
     def __init__(self) -> None:
-        self.client = ticketlock.aio.Client(timeout=TIMEOUT_SECONDS)
+        self.client = ticketlock.aio.Client(timeout=TIMEOUT_SECONDS, observer=OBSERVER)
         self.tasks: dict[Call, asyncio.Task[None]] = {}
 
     def start(self, call: Call) -> None:

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from ticketlock import _bodies, _callers
+from ticketlock import _bodies, _callers, _reports
 from ticketlock._calls import Call
 from ticketlock._client import is_closed_error
 from ticketlock._ending import Cause, Ending, judge_release
@@ -42,6 +42,7 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending
     unlocks = Unlocks(plan, stop, acquisition, working)
     calls = plan.sessions.calls
     call = Call(calls)
+    observer = plan.sessions.observer
 
     def acquire(done: Done[list[Ticket]]) -> None:
         calls.add(call, lambda: unlocks.start(lambda _: None))
@@ -53,7 +54,11 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending
 
     def take_steps() -> Exception | None:
         try:
+            if observer:
+                _reports.report_waiting(observer, plan.claims, plan.caller)
             tickets = ask(plan.sessions, acquire)
+            if observer:
+                _reports.report_grants(plan.claims)
             # `Working` captures the callback's exception. The block raises only if the
             # callback must not start.
             with working:
@@ -71,7 +76,12 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending
                     raise
         return None
 
-    refusal = call.run(take_steps)
+    refusal = None
+    try:
+        refusal = call.run(take_steps)
+    finally:
+        if observer:
+            _reports.report_ends(plan.claims, refusal)
     return _ending(plan, stop, refusal, working, unlocks)
 
 
@@ -87,6 +97,7 @@ async def attempt_in_task(plan: Plan, work: Work[asyncio.Event, object]) -> Endi
     working = Working(plan, stop)
     unlocks = Unlocks(plan, stop, acquisition, working)
     caller = _CallingTask(stop)
+    observer = plan.sessions.observer
 
     def release(done: Done[None]) -> None:
         if plan.is_forked():
@@ -102,8 +113,16 @@ async def attempt_in_task(plan: Plan, work: Work[asyncio.Event, object]) -> Endi
 
     refusal: BaseException | None = None
     try:
+        if observer:
+            _reports.report_waiting(observer, plan.claims, plan.caller)
         tickets = await caller.ask(acquisition.start)
-    except Exception as error:
+        if observer:
+            _reports.report_grants(plan.claims)
+    except GeneratorExit:
+        # The task was destroyed, so it cannot await anything.
+        raise
+    except BaseException as error:
+        # This includes a `KeyboardInterrupt` or `SystemExit` in the observer.
         refusal = error
         await caller.ask(release)
     else:
@@ -111,6 +130,9 @@ async def attempt_in_task(plan: Plan, work: Work[asyncio.Event, object]) -> Endi
         await caller.ask(release_after_task)
         if not working.has_begun:
             refusal = asyncio.CancelledError() if task.cancelled() else task.exception()
+    finally:
+        if observer:
+            _reports.report_ends(plan.claims, refusal)
 
     ending = _ending(plan, stop, refusal, working, unlocks)
     if caller.cancellation and not ending.is_exit():

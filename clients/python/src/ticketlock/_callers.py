@@ -146,7 +146,10 @@ class Callers:
             self._recent_losses.append(lost)
 
     def loss(self, caller: object, key: str) -> LockLost | None:
-        """Returns the re-entry error if the caller still relies on a lost lock."""
+        """Returns the re-entry error if the caller still relies on a lost lock.
+
+        Callable from any thread.
+        """
         for claim in self._lost_claims(caller, key):
             if claim.reason and claim.is_relied_on():
                 return LockLost(

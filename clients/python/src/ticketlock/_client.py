@@ -13,12 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
-from ticketlock import _api, _options, _process
+from ticketlock import _api, _holders, _options, _process
 from ticketlock._callers import Callers
 from ticketlock._calls import OpenCalls
 from ticketlock._connection import Connection
 from ticketlock._leases import LEASE_PART
 from ticketlock._loops import Loop, Task
+from ticketlock._observer import Observer
 from ticketlock._partitions import Endpoints, Partitions
 from ticketlock._process import clock
 from ticketlock._requests import invalid_ttl
@@ -26,7 +27,7 @@ from ticketlock._session import Session
 from ticketlock._settings import File, Settings, Token, TokenFunction
 from ticketlock._ticket import UNLOCKING, Done
 from ticketlock.errors import Error, LockLost, Unavailable, _Closed
-from ticketlock.info import Holder, LockInfo, Waiter
+from ticketlock.info import LockInfo, Observation, Waiter
 
 if TYPE_CHECKING:
     from ticketlock import _messages
@@ -48,6 +49,7 @@ class Configuration:
     owner: str | None
     timeout: float
     follows_partitions: bool
+    observer: Observer | None
 
     @staticmethod
     def of(
@@ -64,6 +66,7 @@ class Configuration:
         headers: Mapping[str, str] | None,
         timeout: _options.Seconds,
         follow_partitions: bool,
+        observer: Callable[[Observation], object] | None,
     ) -> Configuration:
         """Validates the arguments of a client's constructor."""
         owner = _options.text("owner", owner) if owner else None
@@ -86,6 +89,7 @@ class Configuration:
             owner=owner,
             timeout=timeout,
             follows_partitions=_options.flag("follow_partitions", follow_partitions),
+            observer=None if observer is None else Observer(observer),
         )
 
 
@@ -106,6 +110,7 @@ class Sessions:
     def __init__(self, configuration: Configuration, loop: Loop) -> None:
         self.loop = loop
         self.process = _process.current()
+        self.observer = configuration.observer
         self.is_closed = False
         # Locks that are held or requested.
         self.holds: set[Hold] = set()
@@ -376,27 +381,14 @@ def closed_during_wait() -> Error:
 
 def _lock_info(response: _messages.GetLockResponse) -> LockInfo:
     lock = response.lock
-    holders = [
-        Holder(
-            owner=holder.owner,
-            mode=_mode(holder),
-            metadata=dict(holder.metadata),
-            fencing_token=holder.fencing_token,
-            lease_left=_api.seconds(holder.lease_left),
-        )
-        for holder in lock.holders
-    ]
+    holders = [_holders.to_holder(holder) for holder in lock.holders]
     waiters = [
         Waiter(
             owner=waiter.owner,
-            mode=_mode(waiter),
+            mode=_holders.mode_name(waiter),
             metadata=dict(waiter.metadata),
             waited=_api.seconds(waiter.waited),
         )
         for waiter in lock.waiters
     ]
     return LockInfo(holders, waiters, lock.waiters_total)
-
-
-def _mode(ticket: _messages.Holder | _messages.Waiter) -> str:
-    return _api.enum_name("LockMode", ticket.mode).removeprefix("LOCK_MODE_")

@@ -27,6 +27,7 @@ from ticketlock.info import ReleaseRequest, WaitDetails
 
 if TYPE_CHECKING:
     from ticketlock import _messages
+    from ticketlock._reports import Report
 
 _log = logging.getLogger("ticketlock")
 # The maximum time that a cancelled call waits for the server to acknowledge the
@@ -135,6 +136,7 @@ class Claim:
         "lost_claims",
         "outlasts_close",
         "on_near_end",
+        "report",
         "_lacks_outcome",
         "_answer",
         "_unlocking",
@@ -166,6 +168,8 @@ class Claim:
         self.outlasts_close = False
         # Set for a `run` callback's claim. See `Recipient.on_near_end`.
         self.on_near_end: Callable[[LockLost], None] | None = None
+        # Only set if the client has an observer.
+        self.report: Report | None = None
         # Whether a job's first unlock reported neither success nor failure.
         self._lacks_outcome = False
         # The functions waiting for the grant, for the unlock, and for the claim to end.
@@ -259,6 +263,20 @@ class Claim:
             return False
         return self.hold.noticed_at < self.hold.ticket.deadline
 
+    def is_reentry(self, caller: object) -> bool:
+        """True if `acquire` would join a hold or reject the re-entry, and so send no
+        request. Callable from any thread.
+        """
+        if not self.options.terms.reentrant:
+            return False
+        callers = self.sessions.callers
+        own = callers.hold(caller, self.options.key)
+        if own and own.ticket.deadline > clock():
+            return True
+        if own and any(claim.is_relied_on() for claim in own.claims):
+            return True
+        return callers.loss(caller, self.options.key) is not None
+
     def check_reentry(self, caller: object) -> None:
         """Raises the error with which `acquire` would reject a re-entry, if any."""
         self._hold_to_join(caller)
@@ -283,6 +301,9 @@ class Claim:
         if own:
             self.hold = own
             own.claims.append(self)
+            if own.report and not self.report:
+                self.report = own.report
+                self.report.on_reentry(self)
             self.on_granted(own.ticket)
         else:
             # Order: set `self.hold` after `send`, so that another thread that sees the
@@ -522,6 +543,7 @@ class Hold:
         "connection",
         "caller",
         "noticed_at",
+        "report",
         "_sessions",
         "_hops",
         "_has_queued",
@@ -545,6 +567,7 @@ class Hold:
         # can still extend the lease past this time. Infinite once the caller has seen
         # that the lock is gone for good, or has unlocked it by its token.
         self.noticed_at = 0.0
+        self.report = claim.report
         # The number of partition redirects followed so far.
         self._hops = 0
         self._has_queued = False
@@ -561,6 +584,8 @@ class Hold:
 
     def release(self, outcome: _messages.Outcome | None) -> None:
         self._forget()
+        if self.report:
+            self.report.on_ended(outcome)
         if self.ticket not in self.connection.session.requests.tickets:
             # Either the request is being redirected to another session, or the lock has
             # already ended. In the latter case, a notification is pending.
@@ -572,6 +597,8 @@ class Hold:
 
     def detach(self) -> None:
         self.connection.session.requests.detach(self.ticket)
+        if self.report:
+            self.report.on_detached()
         self._end()
 
     def give_up(self) -> None:
@@ -642,6 +669,13 @@ class Hold:
                 self._sessions.callers.add(self)
                 self.claims[0].on_granted(self.ticket)
             return
+        if (
+            self.report
+            and self.ticket.phase is ENDED
+            and self.report.drop_metadata(self.ticket.request, error)
+        ):
+            self.ticket.start_again()
+            return self.send()
         delay = self._sessions.partitions.follow(
             self.ticket.key, error, self.connection.servers.current(), self._hops
         )
@@ -727,6 +761,8 @@ class Hold:
         self, reason: LockLost | None = None, error: Exception | None = None
     ) -> None:
         self._forget()
+        if self.report:
+            self.report.on_ended()
         claims = self.claims
         self.claims = []
         if claims and self.ticket.phase is ENDED:

@@ -176,6 +176,7 @@ class SessionEvent(Message, Protocol):
 
 class Queued(Message, Protocol):
     position: int
+    holder: Holder
 
 
 class Granted(Message, Protocol):
@@ -285,6 +286,7 @@ class Holder(Message, Protocol):
     owner: str
     fencing_token: int
     mode: int
+    held: Duration
     lease_left: Duration
     metadata: Mapping[str, str]
 

@@ -48,7 +48,8 @@ UNSTATED: Any = object()
 class Options:
     """A lock request's options, as documented in `ticketlock.aio.Client.lock`."""
 
-    # The common deadline, if several requests share one `wait_timeout`.
+    # The wait deadline, if it is fixed before the request is sent: several requests
+    # share one `wait_timeout`, or an observer runs first.
     wait_end: float | None = None
     # Whether the request comes from `run`, `run_many` or `lead`.
     is_for_work = False

@@ -495,9 +495,9 @@ class Requests:
             ticket.was_in_queue = True
             if call and call.attempts > 1:
                 ticket.has_resumed_wait = True
-            self._notifications.append(
-                (ticket.recipient.on_queued, event.queued.position)
-            )
+            queued = event.queued
+            ticket.blocker = queued.holder if queued.HasField("holder") else None
+            self._notifications.append((ticket.recipient.on_queued, queued.position))
             if ticket.update_wait_details(event.wait_details):
                 self._notifications.append(
                     (ticket.recipient.on_wait_details, ticket.wait_details)

@@ -70,7 +70,7 @@ class Acquisition:
             self._may_chain = terms.is_plain
             wait_end = clock() + terms.wait_timeout
             for claim in plan.claims:
-                claim.options.wait_end = wait_end
+                claim.options.wait_end = claim.options.wait_end or wait_end
         self._stop.watch()
         if plan.delay_seconds and not self._stop.cause:
             loop = plan.sessions.loop
@@ -351,4 +351,6 @@ def _timeout(claim: Claim) -> Error:
     ticket = claim.hold.ticket if claim.hold else None
     if ticket and not ticket.token and (freeze := ticket.wait_details.freeze):
         text += freeze_suffix(freeze)
+    elif ticket:
+        return ticket.timeout(claim.with_dns_status(text))
     return NotAcquired("WAIT_TIMEOUT", claim.with_dns_status(text))

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
-from ticketlock import _api
+from ticketlock import _api, _holders
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
 
@@ -181,6 +181,8 @@ class Ticket:
     # The details last reported to the recipient. The server resends them with every
     # queue position.
     wait_details: WaitDetails = WaitDetails()
+    # The holder in the refusal, or else in the last queue update.
+    blocker: _messages.Holder | None = None
     # The lock is guaranteed to be held until `deadline`. On the server, the lease
     # expires slightly later, by `lease_end` at the latest.
     deadline: float = 0.0
@@ -330,8 +332,17 @@ class Ticket:
         if self.phase is WAITING and self.call_id and self.has_resumed_wait:
             cause = _REFUSAL_CAUSES["WAIT_TIMEOUT"]
             text = f"lock {self.key} was not acquired: {cause}"
-            return NotAcquired("WAIT_TIMEOUT", text)
+            return self.timeout(text)
         return no_response()
+
+    def timeout(self, text: str) -> NotAcquired:
+        """Returns the error for a timeout without a current holder from the server. It
+        names the holder in the last queue update instead.
+        """
+        if self.blocker is None or self.token:
+            return NotAcquired("WAIT_TIMEOUT", text)
+        suffix = " when the request was queued or last updated"
+        return _held_by("WAIT_TIMEOUT", text, self.blocker, suffix)
 
     def refusal(self, refused: _messages.Refused) -> NotAcquired:
         reason = _api.reason("RefusedReason", refused.reason)
@@ -349,13 +360,17 @@ class Ticket:
         if cause := _REFUSAL_CAUSES.get(reason):
             text += f": {cause}"
         kind = refused.obstacle.WhichOneof("kind")
+        if kind == "holder":
+            self.blocker = refused.obstacle.holder
         if refused.HasField("freeze"):
             text += freeze_suffix(_freeze(refused.freeze))
         elif kind == "holder":
-            text += f": held by {refused.obstacle.holder.owner or 'another client'}"
+            return _held_by(reason, text, refused.obstacle.holder)
         elif kind == "operator":
             operator = refused.obstacle.operator
             text += f": {operator.by}: {operator.message}"
+        elif reason == "WAIT_TIMEOUT":
+            return self.timeout(text)
         return NotAcquired(reason, text)
 
     def unlock_result(
@@ -447,6 +462,15 @@ def freeze_suffix(freeze: Freeze) -> str:
         f": frozen until {freeze.until:%Y-%m-%dT%H:%M:%SZ} by {freeze.by}: "
         f"{freeze.reason}"
     )
+
+
+def _held_by(
+    reason: str, text: str, wire: _messages.Holder, suffix: str = ""
+) -> NotAcquired:
+    holder = _holders.to_holder(wire)
+    error = NotAcquired(reason, f"{text}: {_holders.describe(holder)}{suffix}")
+    error.holder = holder
+    return error
 
 
 def _freeze(wire: _messages.Freeze) -> Freeze:

@@ -27,7 +27,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
-from ticketlock import _bodies, _callers, _options, _process
+from ticketlock import _bodies, _callers, _options, _process, _reports
 from ticketlock._attempt import attempt_in_task
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._ending import conclude, queues_again
@@ -47,7 +47,14 @@ from ticketlock.errors import (
     WorkUnconfirmed,
     from_grpc,
 )
-from ticketlock.info import Holder, LockInfo, ReleaseRequest, WaitDetails, Waiter  # noqa: F401
+from ticketlock.info import (  # noqa: F401
+    Holder,
+    LockInfo,
+    Observation,
+    ReleaseRequest,
+    WaitDetails,
+    Waiter,
+)
 
 if TYPE_CHECKING:
     # Python 3.10 lacks these. Type checkers know this module even if it is not
@@ -122,6 +129,16 @@ class Client:
         follow_partitions: Enables automatic routing when keys are partitioned across
             several servers. If a server rejects a key with `WRONG_PARTITION`, the
             client resends the request to the servers that own the key.
+        observer: A function for tracing and metrics. It is called with an `Observation`
+            when a request starts to wait, and when its lock is granted, refused,
+            released or lost. See "Observer" below.
+
+    Observer: It must be a plain function, and runs in your calling thread or task, so it
+    sees your current span. With asyncio or gevent, keep it fast, because blocking the
+    event loop also blocks lease renewal. The client logs its exceptions and continues.
+    `run_many` reports `granted` only once it holds all its keys, and otherwise `refused`
+    for all of them. `lead` reports each attempt to become the leader as a separate
+    request. Re-entries, `renew` and `unlock_token` report nothing.
 
     Credential files: Save them as UTF-8. If one is unusable, the constructor raises
     `OSError` or `ValueError`, even if its path comes from the environment. If a file
@@ -175,6 +192,7 @@ class Client:
         headers: Mapping[str, str] | None = None,
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
+        observer: Callable[[Observation], object] | None = None,
     ) -> None:
         self._configuration = Configuration.of(
             endpoints=endpoints,
@@ -189,6 +207,7 @@ class Client:
             headers=headers,
             timeout=timeout,
             follow_partitions=follow_partitions,
+            observer=observer,
         )
         self._is_closed = False
         # The sessions of each process and event loop. A forked child keeps the parent's
@@ -663,11 +682,16 @@ class Request(Awaitable["Lock"]):
         claim = self._claim
         claim.check_process()
         caller = _callers.this_task(here)
+        observer = claim.sessions.observer
         try:
+            if observer:
+                _reports.report_waiting(observer, [claim], caller)
             ticket = await _ask(here, claim.sessions, claim.acquire, caller)
             self._lock = Lock(claim, ticket)
-        except asyncio.CancelledError:
-            await _withdraw(claim)
+            if observer:
+                _reports.report_plain_grant(claim)
+        except BaseException as error:
+            await self._give_up(error)
             raise
         return await self._lock.__aenter__() if self._has_block else self._lock
 
@@ -678,6 +702,18 @@ class Request(Awaitable["Lock"]):
         trace: TracebackType | None,
     ) -> None:
         await self._lock.__aexit__(kind, error, trace)
+
+    async def _give_up(self, error: BaseException) -> None:
+        """Withdraws the request, even if it was granted, unless it has failed anyway."""
+        claim = self._claim
+        has_failed = claim.has_ended and isinstance(error, Exception)
+        try:
+            # A destroyed task gets `GeneratorExit`, and cannot wait for the server.
+            if not has_failed and not isinstance(error, GeneratorExit):
+                await _withdraw(claim)
+        finally:
+            if claim.report:
+                _reports.report_ends([claim], error)
 
 
 class Lock(BaseLock):
@@ -793,6 +829,9 @@ class Lock(BaseLock):
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise
+        finally:
+            if self._claim.report:
+                _reports.report_ends([self._claim])
 
     def _ask(
         self,

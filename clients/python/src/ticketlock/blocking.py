@@ -14,9 +14,9 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from ticketlock import _bodies, _callers, _options, _process, aio
+from ticketlock import _bodies, _callers, _options, _process, _reports, aio
 from ticketlock._attempt import attempt_in_thread
 from ticketlock._calls import Call
 from ticketlock._client import Configuration, Sessions, is_closed_error
@@ -30,7 +30,10 @@ from ticketlock._threads import CallbackThread, ThreadLoop
 from ticketlock._ticket import Done, Ticket
 from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
-from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
+from ticketlock.info import LockInfo, Observation, ReleaseRequest, WaitDetails
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
 
 _T = TypeVar("_T")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -59,6 +62,7 @@ class Client:
         headers: Mapping[str, str] | None = None,
         timeout: Seconds = 30.0,
         follow_partitions: bool = False,
+        observer: Callable[[Observation], object] | None = None,
     ) -> None:
         if inspect.iscoroutinefunction(token_function):
             raise TypeError(
@@ -77,6 +81,7 @@ class Client:
             headers=headers,
             timeout=timeout,
             follow_partitions=follow_partitions,
+            observer=observer,
         )
         self._runtimes: dict[_process.Process, _Runtime] = {}
 
@@ -468,6 +473,8 @@ class Lock(BaseLock):
         """
         if self._claim.has_ended and not self._needs_confirmation(success):
             self._claim.notice_unlock()
+            if self._claim.report:
+                _reports.report_ends([self._claim])
             return False
         try:
             return self._unlock(success, note)
@@ -544,9 +551,16 @@ class Lock(BaseLock):
             outcome = self._outcome(success, note)
         except Exception:
             # Release the lock anyway: an invalid argument must not keep it held.
-            ask(self._claim.sessions, self._claim.unlock, None)
+            self._send_unlock(None)
             raise
-        return ask(self._claim.sessions, self._claim.unlock, outcome)
+        return self._send_unlock(outcome)
+
+    def _send_unlock(self, outcome: _messages.Outcome | None) -> bool:
+        try:
+            return ask(self._claim.sessions, self._claim.unlock, outcome)
+        finally:
+            if self._claim.report:
+                _reports.report_ends([self._claim])
 
 
 class _Runtime:
@@ -585,6 +599,7 @@ def _acquire(
 ) -> Lock:
     """Waits for the lock. If it belongs to a `call`, it cannot outlive that call."""
     caller = claim.sessions.callers.this_thread()
+    observer = claim.sessions.observer
 
     def acquire(done: Done[Ticket]) -> None:
         if call:
@@ -594,6 +609,8 @@ def _acquire(
         claim.acquire(caller, done)
 
     try:
+        if observer:
+            _reports.report_waiting(observer, [claim], caller)
         result = Result(claim.sessions, acquire)
         while cancel and not result.is_ready():
             if cancel.is_set():
@@ -603,14 +620,19 @@ def _acquire(
                 )
                 raise NotAcquired("CANCELLED", claim.with_dns_status(text))
             result.wait(POLL_SECONDS)
-        return Lock(claim, result.get())
-    except BaseException:
+        lock = Lock(claim, result.get())
+        if observer:
+            _reports.report_plain_grant(claim)
+        return lock
+    except BaseException as error:
         # After Ctrl-C or `cancel`, cancel the request even if it has just been
         # granted. `RuntimeError` means that the client is closed and has already
         # done so.
         if not claim.has_ended:
             with contextlib.suppress(RuntimeError):
                 Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
+        if observer:
+            _reports.report_ends([claim], error)
         raise
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ticketlock import _api, _remedies
+from ticketlock.info import Holder
 
 
 class Error(Exception):
@@ -54,6 +55,10 @@ class Unavailable(Error):
 
 class NotAcquired(Error):
     """The request has ended without a lock, for example because somebody else holds it."""
+
+    # For `WAIT_TIMEOUT` and `WOULD_WAIT`: the holder that the message names, if any. Its owner and metadata are empty if this client
+    # lacks permission to inspect the key.
+    holder: Holder | None = None
 
     def _is_retryable(self) -> bool:
         """False if the job is done or outdated."""

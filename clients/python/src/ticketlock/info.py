@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
 class Holder:
-    """A current holder of a key. `mode` is `EXCLUSIVE`, `SHARED` or `PERMITS`."""
+    """A current holder of a key. `mode` is `EXCLUSIVE`, `SHARED` or `PERMITS`.
+
+    `held` is the time since the grant.
+    """
 
     owner: str
     mode: str
     metadata: Mapping[str, str]
     fencing_token: int
     lease_left: float
+    held: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -102,3 +106,42 @@ class WaitDetails:
 
     freeze: Freeze | None = None
     promotion: Promotion | None = None
+
+
+@dataclass(frozen=True)
+class Observation:
+    """One event in the life of a lock request, as passed to the client's `observer`.
+
+    Each request reports `waiting`, then either `granted` or `refused`. A granted lock
+    later reports `released` or `lost`, once your code unlocks it or its block or
+    callback exits. A lock that you detach reports neither.
+
+    Attributes:
+        kind: `waiting`, `granted`, `refused`, `released` or `lost`.
+        fencing_token: 0 if the lock has not been granted.
+        waited: The time from the start of the call until the grant or refusal. 0 for
+            `waiting`.
+        held: For `released` and `lost`, the time from the grant until the unlock call
+            or the loss. Otherwise 0.
+        result: A short constant that is suitable as a metric label. For `refused`, the
+            error's `reason`, such as `WAIT_TIMEOUT`, or `CANCELLED` for a cancelled
+            task. For `released`, `SUCCESS`, `FAILURE`, or `UNSPECIFIED` for an unlock
+            without an outcome. For `lost`, the reason for the loss. Otherwise empty.
+        blocker: For `granted` and `refused`, the holder that the request waited for, if
+            any, as last reported by the server. Its owner and metadata are empty if
+            this client lacks permission to inspect the key.
+        metadata: Initially empty. For `waiting`, the entries that you add become part
+            of the request's metadata, so you can use this as an OpenTelemetry carrier.
+            The call's own `metadata` takes precedence. The client drops all your
+            entries if one is not a string, or if the total exceeds 1 KiB or the
+            server's limit.
+    """
+
+    kind: str
+    key: str
+    fencing_token: int = 0
+    waited: float = 0.0
+    held: float = 0.0
+    result: str = ""
+    blocker: Holder | None = None
+    metadata: dict[str, str] = field(default_factory=dict)
