@@ -8,7 +8,7 @@ import { createInterface } from "node:readline";
 
 // ../../clients/typescript/src/client.ts
 import { hostname } from "node:os";
-import { inspect as inspect5 } from "node:util";
+import { inspect as inspect6 } from "node:util";
 
 // ../../clients/typescript/src/wire.ts
 var Reader = class {
@@ -299,6 +299,14 @@ var promotion = message({
   by: [3, text],
   reason: [4, text]
 });
+var holder = message({
+  owner: [1, text],
+  fencingToken: [3, integer],
+  mode: [4, mode],
+  held: [7, duration],
+  leaseLeft: [8, duration],
+  metadata: [10, entries]
+});
 var refused = message({
   reason: [
     1,
@@ -317,7 +325,7 @@ var refused = message({
   obstacle: [
     2,
     message({
-      holder: [1, message({ owner: [1, text] })],
+      holder: [1, holder],
       operator: [4, message({ by: [1, text], message: [2, text] })]
     })
   ],
@@ -361,13 +369,6 @@ var renewResult = message({
   ttl: [2, duration]
 });
 var getLockRequest = message({ key: [1, text], waitersLimit: [3, integer] });
-var holder = message({
-  owner: [1, text],
-  fencingToken: [3, integer],
-  mode: [4, mode],
-  leaseLeft: [8, duration],
-  metadata: [10, entries]
-});
 var waiter = message({
   owner: [1, text],
   mode: [4, mode],
@@ -410,7 +411,7 @@ var sessionRequest = message({
 var sessionEvent = message({
   id: [1, integer],
   asOf: [2, integer],
-  queued: [3, message({ position: [2, integer] })],
+  queued: [3, message({ position: [2, integer], holder: [6, holder] })],
   granted: [
     4,
     message({
@@ -573,6 +574,57 @@ function sleep(milliseconds, signal) {
 // ../../clients/typescript/src/errors.ts
 import { inspect } from "node:util";
 
+// ../../clients/typescript/src/info.ts
+function toWaitDetails({
+  freeze: freeze2,
+  promotion: promotion2
+} = {}) {
+  return {
+    freeze: freeze2 && {
+      prefix: "",
+      isExact: false,
+      by: "",
+      reason: "",
+      ...freeze2,
+      until: new Date(freeze2.until ?? 0)
+    },
+    promotion: promotion2 && {
+      ticket: 0,
+      owner: "",
+      by: "",
+      reason: "",
+      ...promotion2
+    }
+  };
+}
+function toLockInfo({
+  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
+}) {
+  return {
+    holders: holders.map(toHolder),
+    waiters: waiters.map((waiter2) => ({
+      ...toTicket(waiter2),
+      waitedMs: waiter2.waited ?? 0
+    })),
+    waitersTotal
+  };
+}
+function toHolder(holder2) {
+  return {
+    ...toTicket(holder2),
+    fencingToken: holder2.fencingToken ?? 0,
+    heldMs: holder2.held ?? 0,
+    leaseLeftMs: holder2.leaseLeft ?? 0
+  };
+}
+function toTicket({
+  owner = "",
+  mode: mode2,
+  metadata
+}) {
+  return { owner, mode: mode2, metadata: toRecord(metadata) };
+}
+
 // ../../clients/typescript/src/remedies.ts
 var USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
 var SEE_SERVER_LOG = 'if the server uses mutual TLS, search its log for "client certificate rejected"';
@@ -637,6 +689,7 @@ var TRANSIENT_CODES = [
   "CANCELLED"
 ];
 var KEY_LENGTH_MAX = 200;
+var CONTROLS = /[\p{Cc}\u2028-\u202e\u2066-\u2069]/gu;
 var LOSS_CAUSES = {
   EXPIRED: "the lease expired",
   DISCONNECTED: "the server no longer has this lock, for example after a disconnect or data loss in its store",
@@ -781,7 +834,7 @@ function refusalText(key, reason) {
   const cause = REFUSAL_CAUSES[reason];
   return `lock ${key} was not acquired${cause ? `: ${cause}` : ""}`;
 }
-function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
+function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }, queuedBehind) {
   const owner = winner?.owner;
   const details = owner ? { metadata: { winner: owner } } : {};
   if (reason === "ALREADY_DONE") {
@@ -791,15 +844,39 @@ function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, w
     return new NotAcquired("DISCONNECTED", refusalText(key, "DISCONNECTED"));
   }
   let text2 = refusalText(key, reason);
+  let holder2;
   if (freeze2) {
     const until = new Date(freeze2.until ?? 0).toISOString().replace(".000Z", "Z");
     text2 += `: frozen until ${until} by ${freeze2.by}: ${freeze2.reason ?? ""}`;
   } else if (obstacle?.holder) {
-    text2 += `: held by ${obstacle.holder.owner || "another client"}`;
+    holder2 = toHolder(obstacle.holder);
+    text2 += `: ${describeHolder(holder2)}`;
   } else if (obstacle?.operator) {
     text2 += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
+  } else if (queuedBehind && reason === "WAIT_TIMEOUT") {
+    holder2 = toHolder(queuedBehind);
+    text2 += `: ${describeHolder(holder2)} when the request was queued or last updated`;
   }
-  return new NotAcquired(reason, text2, details);
+  const error = new NotAcquired(reason, text2, details);
+  return Object.defineProperty(error, "holder", { value: holder2 });
+}
+function describeHolder({
+  owner,
+  heldMs,
+  fencingToken,
+  metadata
+}) {
+  const time = heldMs < 1e3 ? `${Math.floor(heldMs)}ms` : `${(heldMs / 1e3).toFixed(1)}s`;
+  let text2 = `held by ${owner || "another client"} for ${time} with fencing token ${fencingToken}`;
+  const names = Object.keys(metadata).filter((name) => name !== "command");
+  if (names.length > 0) {
+    const entries2 = names.sort().map((name) => `${name}=${metadata[name]}`);
+    text2 += ` (${entries2.join(", ")})`;
+  }
+  return text2.replace(
+    CONTROLS,
+    (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`
+  );
 }
 function invalidTtl(ttlMs) {
   return new TicketlockError(
@@ -2617,10 +2694,10 @@ function hasMissedGrant(ticket, reason, now) {
   return reason === "MAX_HOLD" && !ticket.wasFree;
 }
 var Ticket = class {
-  constructor(request2, requestId, observer) {
+  constructor(request2, requestId, recipient) {
     this.request = request2;
     this.requestId = requestId;
-    this.observer = observer;
+    this.recipient = recipient;
     this.ttlMs = request2.message.ttl ?? 0;
     if (request2.isForWork) {
       this.margin = new Margin(this);
@@ -2628,7 +2705,7 @@ var Ticket = class {
   }
   request;
   requestId;
-  observer;
+  recipient;
   phase = "waiting";
   attachment = "none";
   /** The ID of the latest `lock` call, and when it was sent. */
@@ -2683,55 +2760,6 @@ var Ticket = class {
 };
 function comesAfterLease(reason) {
   return reason === "EXPIRED" || reason === "MAX_HOLD" || reason === "DISCONNECTED";
-}
-
-// ../../clients/typescript/src/info.ts
-function toWaitDetails({
-  freeze: freeze2,
-  promotion: promotion2
-} = {}) {
-  return {
-    freeze: freeze2 && {
-      prefix: "",
-      isExact: false,
-      by: "",
-      reason: "",
-      ...freeze2,
-      until: new Date(freeze2.until ?? 0)
-    },
-    promotion: promotion2 && {
-      ticket: 0,
-      owner: "",
-      by: "",
-      reason: "",
-      ...promotion2
-    }
-  };
-}
-function toLockInfo({
-  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
-}) {
-  const toTicket = ({
-    owner = "",
-    mode: mode2,
-    metadata
-  }) => ({
-    owner,
-    mode: mode2,
-    metadata: toRecord(metadata)
-  });
-  return {
-    holders: holders.map((holder2) => ({
-      ...toTicket(holder2),
-      fencingToken: holder2.fencingToken ?? 0,
-      leaseLeftMs: holder2.leaseLeft ?? 0
-    })),
-    waiters: waiters.map((waiter2) => ({
-      ...toTicket(waiter2),
-      waitedMs: waiter2.waited ?? 0
-    })),
-    waitersTotal
-  };
 }
 
 // ../../clients/typescript/src/options.ts
@@ -2819,7 +2847,8 @@ var CLIENT_OPTIONS = new OptionNames(
     certKey: true,
     tokenFunction: true,
     tls: true,
-    headers: true
+    headers: true,
+    observer: true
   },
   /* @__PURE__ */ new Map([
     ["endpoint", FIRST_ARGUMENT],
@@ -2942,9 +2971,7 @@ function toRequest(key, options, now, waitMode) {
     bytes2 += JOB_BYTES + Buffer.byteLength(once3 ?? "");
   }
   if (metadata) {
-    for (const entry of metadata) {
-      bytes2 += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
-    }
+    bytes2 += entriesBytes(metadata);
   }
   return {
     key,
@@ -2954,6 +2981,13 @@ function toRequest(key, options, now, waitMode) {
     autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
     isForWork: false
   };
+}
+function entriesBytes(entries2) {
+  let bytes2 = 0;
+  for (const { key, value } of entries2) {
+    bytes2 += ENTRY_BYTES + Buffer.byteLength(key + value);
+  }
+  return bytes2;
 }
 function toOutcome(options, isJob2 = false) {
   const isDefault = !isJob2 && options === true;
@@ -3652,6 +3686,22 @@ var Lock = class {
   }
   /** @internal Releases the lock with this outcome. If an unlock is already in progress, waits for that one. */
   finish(outcome2) {
+    const { report: report2 } = this.ticket.request;
+    if (!report2) {
+      return this.startUnlock(outcome2);
+    }
+    report2.onHoldEnded();
+    return this.startUnlock(outcome2).finally(() => this.reportEnd(report2));
+  }
+  reportEnd(report2) {
+    const { unlock } = this.ticket;
+    const loss = this.loss ?? unlock?.earlyLoss;
+    const isEarly = loss && this.isUsed;
+    if (!isEarly && !unlock?.isDetach) {
+      report2.reportEnd(loss, unlock?.outcome);
+    }
+  }
+  startUnlock(outcome2) {
     if (this.hasJobFailed) {
       outcome2 = { status: "FAILURE", note: outcome2?.note };
     }
@@ -3839,6 +3889,7 @@ var Lock = class {
     this.letProcessEnd?.();
     this.extensions?.forEach((result) => result.resolve());
     if (loss) {
+      this.ticket.request.report?.onHoldEnded();
       this.guards?.forEach((guard) => guard.onLost(loss, this.key));
       outsideOfScopes(() => this.controller?.abort(loss));
     }
@@ -3877,6 +3928,153 @@ function newRequestId() {
   const start = randomUsed;
   randomUsed += REQUEST_ID_BYTES;
   return randomPool.subarray(start, randomUsed);
+}
+
+// ../../clients/typescript/src/reports.ts
+var METADATA_BYTES_MAX = 1024;
+var WaitReport = class {
+  /** The requests to send in place of the original ones. They have the observer's metadata. */
+  requests;
+  startedAt = clock();
+  refusal;
+  /** Reports `waiting` for each request, except for re-entries. */
+  constructor(observer, requests, isReentry = () => false) {
+    this.requests = requests.map(
+      (request2) => isReentry(request2) ? request2 : new LockReport(observer, request2).start()
+    );
+  }
+  /** Reports `granted`. The locks are in the order of the requests. */
+  reportGrants(locks) {
+    const now = clock();
+    const waitedMs = now - this.startedAt;
+    for (const [index, { report: report2 }] of this.requests.entries()) {
+      report2?.reportGrant(locks[index].fencingToken, waitedMs, now);
+    }
+  }
+  /** Records that the call failed with `acquired` keys. After `reportGrants`, that is no refusal. `signal` is the caller's. */
+  onRefused(error, acquired, signal) {
+    const waitedMs = clock() - this.startedAt;
+    this.refusal = { result: toResult(error, signal), waitedMs, acquired };
+  }
+  /** Reports `refused` if the wait failed. Call it after releasing the keys acquired so far, so that the observer does not delay that. */
+  reportRefusals() {
+    if (!this.refusal) {
+      return;
+    }
+    const { result, waitedMs, acquired } = this.refusal;
+    for (const [index, { report: report2 }] of this.requests.entries()) {
+      report2?.reportRefusal(result, waitedMs, index < acquired);
+    }
+  }
+};
+var LockReport = class {
+  constructor(observer, original) {
+    this.observer = observer;
+    this.original = original;
+    const message2 = { ...original.message };
+    this.request = { ...original, message: message2, report: this };
+  }
+  observer;
+  original;
+  /** A copy of the original request, which `lead` uses again for its next attempt. */
+  request;
+  state = "waiting";
+  fencingToken = 0;
+  waitedMs = 0;
+  grantedAt = 0;
+  endedAt;
+  /** Reports `waiting`, and returns the request to send. */
+  start() {
+    const metadata = {};
+    this.notify("waiting", { metadata });
+    this.addMetadata(metadata);
+    return this.request;
+  }
+  /** Removes the observer's metadata if that may be why the server rejected the request. Returns true if a retry may then succeed. */
+  dropMetadata(error) {
+    const { request: request2, original } = this;
+    const isTooLarge = error instanceof TicketlockError && ["INVALID_METADATA", "MESSAGE_TOO_LARGE"].includes(error.reason);
+    if (!isTooLarge || request2.message.metadata === original.message.metadata) {
+      return false;
+    }
+    request2.message.metadata = original.message.metadata;
+    request2.bytes = original.bytes;
+    return true;
+  }
+  reportGrant(fencingToken, waitedMs, now) {
+    this.state = "held";
+    this.fencingToken = fencingToken;
+    this.waitedMs = waitedMs;
+    this.grantedAt = now;
+    this.notify("granted", { blocker: this.blocker() });
+  }
+  /** `wasAcquired` means that the call failed at a later key, so this key did not block it. */
+  reportRefusal(result, waitedMs, wasAcquired) {
+    if (this.state === "waiting") {
+      this.state = "ended";
+      this.waitedMs = waitedMs;
+      const blocker = wasAcquired ? void 0 : this.blocker();
+      this.notify("refused", { result, blocker });
+    }
+  }
+  /** Records the end of the hold: the first unlock call, or the loss. */
+  onHoldEnded() {
+    if (this.state === "held") {
+      this.endedAt ??= clock();
+    }
+  }
+  /** Reports `lost` or `released`, once, and only after `granted`. */
+  reportEnd(loss, outcome2) {
+    if (this.state !== "held") {
+      return;
+    }
+    this.state = "ended";
+    const heldMs = (this.endedAt ?? clock()) - this.grantedAt;
+    const result = loss?.reason ?? outcome2?.status ?? "UNSPECIFIED";
+    this.notify(loss ? "lost" : "released", { heldMs, result });
+  }
+  blocker() {
+    const { blocker } = this.request;
+    return blocker && toHolder(blocker);
+  }
+  addMetadata(metadata) {
+    const own = this.original.message.metadata ?? [];
+    const added = [];
+    for (const [key, value] of Object.entries(metadata)) {
+      if (own.some((entry) => entry.key === key)) {
+        continue;
+      }
+      if (typeof value !== "string") {
+        return;
+      }
+      added.push({ key, value });
+    }
+    const all = [...added, ...own];
+    const text2 = all.map(({ key = "", value = "" }) => key + value).join("");
+    if (added.length > 0 && Buffer.byteLength(text2) <= METADATA_BYTES_MAX) {
+      this.request.message.metadata = all;
+      this.request.bytes += entriesBytes(added);
+    }
+  }
+  notify(kind, details) {
+    this.observer.notify({
+      kind,
+      key: this.request.key,
+      fencingToken: this.fencingToken,
+      waitedMs: this.waitedMs,
+      heldMs: details.heldMs ?? 0,
+      result: details.result ?? "",
+      blocker: details.blocker,
+      metadata: details.metadata ?? {}
+    });
+  }
+};
+function toResult(error, signal) {
+  if (signal?.aborted && error === signal.reason) {
+    const { name } = Object(error);
+    return name === "TimeoutError" ? "WAIT_TIMEOUT" : "CANCELLED";
+  }
+  return error instanceof TicketlockError ? error.reason : "CANCELLED";
 }
 
 // ../../clients/typescript/src/work/ending.ts
@@ -4079,23 +4277,23 @@ var ChainedRequest = class {
     return phase === "waiting" || phase === "granted" || this.has("failed");
   }
   get isCancelling() {
-    const { observer, unlock } = this.ticket;
-    return observer === this && unlock !== void 0 && !this.has("unlocked");
+    const { recipient, unlock } = this.ticket;
+    return recipient === this && unlock !== void 0 && !this.has("unlocked");
   }
   isUsable(now) {
     return this.ticket.phase === "held" && now < this.ticket.usableUntil;
   }
   /** Transfers the ticket to its `Lock`, and replays the buffered notifications. */
   passTo(lock) {
-    this.ticket.observer = lock;
+    this.ticket.recipient = lock;
     for (const notification of this.notifications) {
       lock.onNotification(notification);
     }
   }
   /** Cancels the request, unless a `Lock` has taken over the ticket or the ticket is already unlocking or has ended. */
   cancel() {
-    const { observer, phase } = this.ticket;
-    if (observer === this && phase !== "unlocking" && phase !== "ended") {
+    const { recipient, phase } = this.ticket;
+    if (recipient === this && phase !== "unlocking" && phase !== "ended") {
       this.connection.session.cancel(this.ticket);
       this.connection.wake();
     }
@@ -4823,6 +5021,10 @@ function warnOfOverrun(key) {
 
 // ../../clients/typescript/src/work/attempt.ts
 async function attempt(plan, cancellation) {
+  const report2 = reportWaiting(plan);
+  if (report2) {
+    plan = { ...plan, requests: report2.requests };
+  }
   const stop = new Stop(plan);
   const group = new LockGroup(plan, stop);
   let result;
@@ -4839,6 +5041,7 @@ async function attempt(plan, cancellation) {
     if (group.isReentry) {
       await Promise.resolve();
     }
+    report2?.reportGrants(group.locks);
     group.checkLeases();
     stop.throwIfAborted();
     beganAt = clock();
@@ -4848,6 +5051,7 @@ async function attempt(plan, cancellation) {
     result = { kind: "returned", value };
   } catch (error) {
     result = { kind: beganAt === void 0 ? "refused" : "threw", error };
+    report2?.onRefused(error, group.locks.length, plan.signal);
   }
   stop.endWork();
   let workMs = 0;
@@ -4879,6 +5083,7 @@ async function attempt(plan, cancellation) {
   }
   cancellation.onCause = void 0;
   group.clearWaitLimit();
+  report2?.reportRefusals();
   return {
     result,
     signals,
@@ -4887,6 +5092,16 @@ async function attempt(plan, cancellation) {
     isReentry: group.isReentry,
     workMs
   };
+}
+function reportWaiting(plan) {
+  const { observer } = plan.client;
+  return observer && new WaitReport(observer, plan.requests, reentryTest(plan));
+}
+function reentryTest({
+  client,
+  isReentrant
+}) {
+  return ({ key }) => isReentrant && findHold(client, key) !== void 0;
 }
 
 // ../../clients/typescript/src/work/cancellation.ts
@@ -5043,14 +5258,16 @@ function warn(key, text2) {
 // ../../clients/typescript/src/dispatcher.ts
 var HOPS_MAX = 8;
 var Dispatcher = class {
-  constructor(owner, partitions, followsPartitions) {
+  constructor(owner, partitions, followsPartitions, observer) {
     this.owner = owner;
     this.partitions = partitions;
     this.followsPartitions = followsPartitions;
+    this.observer = observer;
   }
   owner;
   partitions;
   followsPartitions;
+  observer;
   /** The `run`, `runMany` and `lead` calls in progress. */
   running = /* @__PURE__ */ new Set();
   closing;
@@ -5090,6 +5307,10 @@ var Dispatcher = class {
       this.running.delete(cancellation);
       cancellation.dispose();
     }
+  }
+  /** Acquires the lock of a `lock`, `tryLock` or `withLock` call. */
+  lock(request2, options) {
+    return this.observer ? this.lockObserved(this.observer, request2, options) : this.acquire(request2, options);
   }
   /**
    * Acquires a lock. Retries if the session is full, the grant was withdrawn or the key is in another partition. If `chained` is set, a
@@ -5134,6 +5355,9 @@ var Dispatcher = class {
           request2.message.queuesAgain = void 0;
           continue;
         }
+        if (request2.report?.dropMetadata(error)) {
+          continue;
+        }
         const signal = wait?.signal ?? options.signal;
         await this.follow(key, partition, error, hops, signal);
         hops += 1;
@@ -5172,6 +5396,24 @@ var Dispatcher = class {
     }
     own.forEach((lock) => this.locksInClose.add(lock));
     return Promise.race([this.closing, this.drained(this.locksInClose)]);
+  }
+  async lockObserved(observer, request2, options) {
+    const report2 = new WaitReport(observer, [request2]);
+    let lock;
+    try {
+      lock = await this.acquire(report2.requests[0], options);
+    } catch (error) {
+      report2.onRefused(error, 0, options.signal);
+      report2.reportRefusals();
+      throw error;
+    }
+    report2.reportGrants([lock]);
+    lock.checkLease();
+    if (!lock.isHeld) {
+      await lock.finish(void 0).catch(() => void 0);
+      lock.checkHeld();
+    }
+    return lock;
   }
   /** Waits until the `run`, `runMany` and `lead` calls have settled, and all locks but the `ignored` ones are released. */
   async drained(ignored) {
@@ -5492,6 +5734,42 @@ function checked(name, value) {
   return Buffer.isBuffer(value) ? value : String(value);
 }
 
+// ../../clients/typescript/src/observer.ts
+import { inspect as inspect5 } from "node:util";
+var WARNING_INTERVAL_MS = 6e4;
+var Observer = class {
+  observe;
+  warnedAt = -Infinity;
+  constructor(observe) {
+    if (typeof observe !== "function") {
+      throw wrongType("observer", observe, "a function");
+    }
+    this.observe = observe;
+  }
+  /** Calls the application's function. Never throws, and never waits for a promise that the function returns. */
+  notify(observation) {
+    const { observe } = this;
+    try {
+      const result = observe(observation);
+      if (result !== void 0) {
+        Promise.resolve(result).catch((error) => this.warn(error));
+      }
+    } catch (error) {
+      this.warn(error);
+    }
+  }
+  warn(error) {
+    const now = clock();
+    if (now >= this.warnedAt + WARNING_INTERVAL_MS) {
+      this.warnedAt = now;
+      process.emitWarning(
+        "the observer failed; locks are not affected, and this warning appears at most once a minute",
+        { code: "TICKETLOCK_OBSERVER", detail: inspect5(error) }
+      );
+    }
+  }
+};
+
 // ../../clients/typescript/src/connection.ts
 import { clearTimeout as clearTimeout5, setImmediate as setImmediate4, setTimeout as setTimeout5 } from "node:timers";
 
@@ -5653,7 +5931,7 @@ var Connection = class {
     }
     return stream.heardAt + PING_MS;
   }
-  /** Delivers the session's notifications to their tickets' observers, and wakes the callers of `emptied` if no ticket is left. */
+  /** Delivers the session's notifications to their tickets' recipients, and wakes the callers of `emptied` if no ticket is left. */
   deliver() {
     const { notifications } = this.session;
     if (notifications.length > 0) {
@@ -5929,7 +6207,7 @@ function isDenial(error) {
   return error?.reason === "UNAUTHENTICATED" || error?.reason === "PERMISSION_DENIED";
 }
 function notify({ ticket, notification }) {
-  ticket.observer.onNotification(notification);
+  ticket.recipient.onNotification(notification);
 }
 function isResult({ notification }) {
   return notification.kind === "granted" || notification.kind === "unlocked";
@@ -6167,10 +6445,10 @@ var Session = class {
   get isAwaiting() {
     return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== void 0;
   }
-  /** Returns true if all remaining tickets belong to these observers. */
-  hasOnly(observers) {
-    for (const { observer } of this.tickets) {
-      if (!observers.has(observer)) {
+  /** Returns true if all remaining tickets belong to these recipients. */
+  hasOnly(recipients) {
+    for (const { recipient } of this.tickets) {
+      if (!recipients.has(recipient)) {
         return false;
       }
     }
@@ -6552,6 +6830,7 @@ var Session = class {
       this.cancel(ticket);
     } else if (queued) {
       ticket.phase = "waiting";
+      ticket.request.blocker = queued.holder;
       this.notify(ticket, {
         kind: "queued",
         ahead: queued.position ?? 0,
@@ -6591,7 +6870,10 @@ var Session = class {
     } else if (refused2?.reason === "DISCONNECTED" && ticket.request.message.queuesAgain) {
       this.lose(ticket, "NOT_ACKED", refusalText(key, "DISCONNECTED"));
     } else if (refused2) {
-      this.end(ticket, { kind: "failed", error: notAcquired(key, refused2) });
+      const { request: request2 } = ticket;
+      const refusal = notAcquired(key, refused2, request2.blocker);
+      request2.blocker = refused2.obstacle?.holder ?? request2.blocker;
+      this.end(ticket, { kind: "failed", error: refusal });
     }
   }
   /**
@@ -6865,8 +7147,9 @@ function keepsCallerWaiting({ phase, isChained }) {
   return phase === "waiting" || phase === "granted" || phase === "unlocking" && isChained;
 }
 function overdueError(ticket) {
+  const { key, blocker } = ticket.request;
   const hasResumedWait = ticket.phase === "waiting" && ticket.attachment === "queued" && ticket.attempts > 1;
-  return hasResumedWait ? notAcquired(ticket.request.key, { reason: "WAIT_TIMEOUT" }) : noResponse();
+  return hasResumedWait ? notAcquired(key, { reason: "WAIT_TIMEOUT" }, blocker) : noResponse();
 }
 
 // ../../clients/typescript/src/partitions.ts
@@ -7011,6 +7294,7 @@ var Client = class {
       "INVALID_ARGUMENT"
     ) ?? Infinity;
     const followsPartitions = toFlag("followPartitions", options.followPartitions) ?? false;
+    const observer = options.observer ? new Observer(options.observer) : void 0;
     const token = ownTokenSource(options, this.timeoutMs) ?? tokenSource(options, urls.map(parseEndpoint));
     addHeaders(this.metadata, options.headers, token);
     const identity = {
@@ -7025,7 +7309,12 @@ var Client = class {
       this.owner,
       this.timeoutMs
     );
-    this[DISPATCHER] = new Dispatcher(this, partitions, followsPartitions);
+    this[DISPATCHER] = new Dispatcher(
+      this,
+      partitions,
+      followsPartitions,
+      observer
+    );
   }
   run(key, second, third) {
     try {
@@ -7073,7 +7362,7 @@ var Client = class {
   lock(key, options) {
     try {
       const request2 = checkRequest(key, options, "wait");
-      return this[DISPATCHER].acquire(request2, options ?? {});
+      return this[DISPATCHER].lock(request2, options ?? {});
     } catch (error) {
       return Promise.reject(error);
     }
@@ -7089,7 +7378,7 @@ var Client = class {
   async tryLock(key, options) {
     try {
       const request2 = checkRequest(key, options, "try");
-      return await this[DISPATCHER].acquire(request2, options ?? {});
+      return await this[DISPATCHER].lock(request2, options ?? {});
     } catch (error) {
       if (error instanceof NotAcquired && !isSkip(error)) {
         return null;
@@ -7106,10 +7395,7 @@ var Client = class {
     if (hold2) {
       hold2.reenter(request2);
     } else {
-      hold2 = new Hold(
-        await this[DISPATCHER].acquire(request2, options),
-        request2
-      );
+      hold2 = new Hold(await this[DISPATCHER].lock(request2, options), request2);
       scope = new Scope(this[DISPATCHER]);
       scope.add(hold2);
     }
@@ -7203,7 +7489,7 @@ var Client = class {
     };
   }
   /** @internal */
-  [inspect5.custom]() {
+  [inspect6.custom]() {
     return this.toJSON();
   }
 };
