@@ -198,7 +198,12 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if thread::panicking() && self.guard.start_unlock(Outcome::failure("")) {
+        if !thread::panicking() {
+            return;
+        }
+        let failure = Outcome::failure("");
+        let _reports_end = self.guard.end_observation(failure.status);
+        if self.guard.start_unlock(failure) {
             let status = self.guard.status().clone();
             self.shared
                 .wait_before_exit(async move { drop(status.unlock_result().await) });

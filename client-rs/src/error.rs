@@ -22,7 +22,10 @@ const UNKNOWN: &str = "unknown";
 pub enum Error {
     /// The server declined to grant the lock, for example because the key was busy or the wait timed out. This happens
     /// in normal operation, and does not indicate a fault.
-    #[error("not acquired: {reason}{}", in_parentheses(obstacle.as_ref()))]
+    ///
+    /// If another client blocked the request, the message names the key and that client. For a holder, it also has the
+    /// hold time and the metadata, except for the `command` entry.
+    #[error("{}", describe_refusal(*reason, obstacle.as_ref()))]
     NotAcquired {
         /// Why the lock was not granted.
         reason: RefusedReason,
@@ -57,11 +60,13 @@ pub struct ConnectFailure {
     pub is_retryable: bool,
 }
 
-/// Formats an obstacle as the suffix of an error message, or returns an empty string if there is none.
-fn in_parentheses(obstacle: Option<&Obstacle>) -> String {
-    match obstacle {
-        Some(obstacle) => format!(" ({obstacle})"),
-        None => String::new(),
+fn describe_refusal(reason: RefusedReason, obstacle: Option<&Obstacle>) -> String {
+    let Some(obstacle) = obstacle else {
+        return format!("not acquired: {reason}");
+    };
+    match obstacle.key() {
+        Some(key) => format!("lock {key} was not acquired: {reason} ({obstacle})"),
+        None => format!("not acquired: {reason} ({obstacle})"),
     }
 }
 

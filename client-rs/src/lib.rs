@@ -41,6 +41,7 @@
 //!   monitor for lock loss.
 //! - To use a key as a semaphore, set [`permits`](LockBuilder::permits).
 //! - To discover the current leader, use [`Client::follow`].
+//! - To record metrics, or pass a trace ID to waiters, set an [`observer`](ClientBuilder::observer).
 //! - To unit test a callback, use [`Stop::manual`].
 //! - To lock without an async runtime, use [`blocking::Client::run`].
 //! - To reject a request that would deadlock, set [`detect_deadlock`](LockBuilder::detect_deadlock).
@@ -78,6 +79,7 @@
 //! | warning | `failed to follow the leader; retrying` | `key`, `error` |
 //! | warning | `connection lost` | `endpoint`, `owner`, `error` |
 //! | warning | `failed to start a thread to reload the …` | `error` |
+//! | warning | `the observer panicked; …` | `key` |
 //! | warning | `dropped log records because the log was blocked …` | `count` |
 //! | info | `reconnected` | `endpoint`, `owner` |
 //! | info | `multi-key lock timed out` | `key` (the contended key) |
@@ -88,6 +90,18 @@
 //! The client's background tasks emit their events on one thread per process, and wait for them for at most 50 ms per
 //! second. A healthy log therefore has `lock lost` before your code learns of the loss, and a blocked log does not
 //! withhold that signal. The debug events of `h2` and `hyper` bypass that thread, so they can still block the client.
+//!
+//! # Spans
+//!
+//! Each key of a lock call has two spans at the info level, both below the caller's span.
+//!
+//! | Span | Lasts | Fields |
+//! |---|---|---|
+//! | `lock_wait` | until the grant or refusal | `key`, `result` of a refusal, `blocker` (the holder's owner name) |
+//! | `lock_hold` | from the grant until the unlock | `key`, `fencing_token`, `result` |
+//!
+//! `result` is that of the [`Observation`]. A callback runs inside `lock_hold`; with several keys, inside that of the
+//! first. The code that holds a [`Guard`] stays in its own span.
 //!
 //! # Internals
 //!
@@ -107,6 +121,7 @@ mod error;
 mod lock;
 mod log;
 mod net;
+mod observer;
 #[doc(hidden)]
 pub mod platform;
 mod session;
@@ -124,6 +139,7 @@ pub use error::{ConnectFailure, Error, Failure, FailureKind};
 pub use lock::guard::{Guard, GuardEvent, GuardEvents};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
 pub use net::tls::ClientTls;
+pub use observer::{Observation, ObservationKind};
 pub use types::control::{Frozen, FrozenKeys, NestedWait, Pool, PoolMember, PoolSize, Promoted, Thawed};
 pub use types::explanation::{Explanation, WaitStep};
 pub use types::freeze::{Freeze, FreezeScope, Promotion};

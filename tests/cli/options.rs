@@ -44,6 +44,8 @@ fn waiting_clients_see_the_holder_and_who_removed_them() {
         "k",
         "--owner",
         "ann",
+        "--metadata",
+        "trace=4bf9",
         "--",
         "sh",
         "-c",
@@ -59,6 +61,7 @@ fn waiting_clients_see_the_holder_and_who_removed_them() {
         text(&late.stderr).contains(&format!("the wait timed out ({held}")),
         "{late:?}"
     );
+    assert!(text(&late.stderr).contains("trace=4bf9)"), "{late:?}");
 
     let shown: serde_json::Value =
         serde_json::from_slice(&server.run(&["show", "k", "-o", "json"]).stdout).expect("JSON");

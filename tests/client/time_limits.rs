@@ -36,9 +36,9 @@ async fn a_busy_key_is_named_even_if_the_last_answer_is_late() {
         assert_eq!(error.reason(), "WAIT_TIMEOUT", "{error}");
         assert!(error.is_retryable());
         assert!(
-            RunError::<Error>::NotBegun(error)
-                .to_string()
-                .contains("callback did not start: not acquired: the wait timed out")
+            RunError::<Error>::NotBegun(error).to_string().contains(
+                "callback did not start: lock k was not acquired: the wait timed out (last seen held by other"
+            )
         );
     }
 }

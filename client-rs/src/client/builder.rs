@@ -29,6 +29,7 @@ use crate::net::tls::{ClientTls, Encryption};
 use crate::net::token::{ClientToken, TokenSource};
 use crate::net::token_function::TokenFunction;
 use crate::net::{environment, fallback, headers};
+use crate::observer::{Observation, Observer};
 use crate::platform::{Clock, Dial, OsRandom, Random, Resolve};
 use crate::session::Session;
 
@@ -55,6 +56,7 @@ pub struct ClientBuilder {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     dial: Option<Dial>,
+    observer: Option<Arc<Observer>>,
     handle: Option<Handle>,
     plain_streams: bool,
     follows_partitions: bool,
@@ -101,6 +103,7 @@ impl Default for ClientBuilder {
             clock: Arc::new(BootClock),
             random: Arc::new(OsRandom),
             dial: None,
+            observer: None,
             handle: None,
             plain_streams: false,
             follows_partitions: false,
@@ -330,6 +333,17 @@ impl ClientBuilder {
         self
     }
 
+    /// Calls `observer` when a lock request starts, is granted or refused, and when its lock is released or lost. Use
+    /// it for metrics, and to add a trace ID to each request. It replaces any earlier observer.
+    ///
+    /// It runs on the caller's task, inside the lock's [span](crate#spans), so blocking in it delays that call but no
+    /// renewal. Its panics are caught. It must not take locks with this client.
+    #[must_use]
+    pub fn observer(mut self, observer: impl Fn(&mut Observation) + Send + Sync + 'static) -> Self {
+        self.observer = Some(Arc::new(Observer::new(observer)));
+        self
+    }
+
     /// Reads only the proxy settings from the environment. This is for the CLI, which reads the other variables itself.
     #[doc(hidden)]
     #[must_use]
@@ -478,6 +492,7 @@ impl ClientBuilder {
                 random: self.random,
                 transport: self.transport,
                 dial: self.dial,
+                observer: self.observer,
                 call_timeout: self.call_timeout.unwrap_or(CALL_TIMEOUT),
                 is_call_timeout_explicit: self.call_timeout.is_some(),
                 unfinished_unlocks: watch::Sender::new(0),

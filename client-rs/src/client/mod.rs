@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
+use tracing::Instrument as _;
 
 use crate::Error;
 use crate::client::builder::ClientBuilder;
@@ -201,7 +202,8 @@ impl Client {
                 request.options().timeout = latest.timeout;
             }
         };
-        group.acquire(update_limit).await?;
+        let acquired = group.acquire(update_limit).await;
+        acquired.inspect_err(|error| group.set_error(error))?;
         Ok(group.guards)
     }
 
@@ -242,7 +244,7 @@ impl Client {
 
         let mut enclosing = Enclosing::current();
         enclosing.push(Arc::clone(&client), &guard);
-        let working = while_held(&guard, &client.closing, async { work(&guard).await });
+        let working = while_held(&guard, &client.closing, async { work(&guard).await }).instrument(guard.span());
         let done = tokio::select! {
             biased;
             reason = guard.lost() => return Err(Error::Lost(reason)),

@@ -14,6 +14,7 @@ use crate::error::NO_RESPONSE;
 use crate::net::channel::Channel;
 use crate::net::connections::{Connections, CountedChannel};
 use crate::net::options::TransportOptions;
+use crate::observer::Observer;
 use crate::platform::{Clock, Dial, Random};
 use crate::session::Session;
 use crate::work::signal::Signal;
@@ -27,6 +28,7 @@ pub(crate) struct ClientState {
     pub random: Arc<dyn Random>,
     pub transport: TransportOptions,
     pub dial: Option<Dial>,
+    pub observer: Option<Arc<Observer>>,
     pub call_timeout: Duration,
     /// True if the application set `call_timeout` explicitly, in which case it also limits DNS resolution.
     pub is_call_timeout_explicit: bool,
@@ -62,6 +64,7 @@ impl ClientState {
             random: Arc::clone(&self.random),
             transport: self.transport.clone(),
             dial: self.dial.clone(),
+            observer: self.observer.clone(),
             call_timeout: self.call_timeout,
             is_call_timeout_explicit: self.is_call_timeout_explicit,
             unfinished_unlocks: watch::Sender::new(0),

@@ -36,6 +36,8 @@ pub(super) fn holder(wire: v1::Holder, capacity: u32) -> Holder {
     let is_truncated = wire.members.is_empty() && !wire.member.is_empty();
     let members = if is_truncated { vec![wire.member] } else { wire.members };
     Holder {
+        key: String::new(),
+        may_be_outdated: false,
         owner: wire.owner,
         ticket: wire.ticket,
         fencing_token: wire.fencing_token,
@@ -56,9 +58,19 @@ pub(super) fn holder(wire: v1::Holder, capacity: u32) -> Holder {
     }
 }
 
+/// Converts the holder in a `Queued` event for `key`.
+pub(crate) fn last_blocker(wire: v1::Holder, key: &str) -> Holder {
+    Holder {
+        key: key.to_owned(),
+        may_be_outdated: true,
+        ..holder(wire, UNKNOWN_CAPACITY)
+    }
+}
+
 pub(super) fn waiter(wire: v1::Waiter, capacity: u32) -> Waiter {
     let mode = mode(wire.mode(), wire.permits, capacity);
     Waiter {
+        key: String::new(),
         owner: wire.owner,
         ticket: wire.ticket,
         position: wire.position,
@@ -159,8 +171,13 @@ fn refused_reason(reason: v1::RefusedReason) -> RefusedReason {
     }
 }
 
-pub(crate) fn refused(wire: v1::Refused) -> Error {
-    let (reason, obstacle) = refusal(wire);
+pub(crate) fn refused(wire: v1::Refused, key: &str) -> Error {
+    let (reason, mut obstacle) = refusal(wire);
+    match &mut obstacle {
+        Some(Obstacle::Holder(holder)) => key.clone_into(&mut holder.key),
+        Some(Obstacle::Waiter(waiter)) => key.clone_into(&mut waiter.key),
+        _ => {}
+    }
     Error::NotAcquired { reason, obstacle }
 }
 

@@ -15,6 +15,7 @@ use crate::lock::LockBuilder;
 use crate::lock::chain::{self, ChainedResult};
 use crate::lock::enclosing::Enclosing;
 use crate::lock::guard::Guard;
+use crate::lock::observed::{ObservedWait, is_observed};
 use crate::types::LostReason;
 use crate::types::refusal::RefusedReason;
 
@@ -48,11 +49,14 @@ pub(crate) struct LockGroup<'a> {
     /// False once a chained request was cancelled or reached the wrong partition. The remaining keys are then requested
     /// one at a time.
     uses_chains: bool,
+    // Order: dropped after `guards`, so that a slow observer does not delay their unlocks.
+    observed: Option<Box<ObservedWait>>,
 }
 
 impl<'a> LockGroup<'a> {
-    pub(crate) fn new(client: &'a ClientState, requests: Vec<LockBuilder>, wait_start: WaitStart) -> Self {
+    pub(crate) fn new(client: &'a ClientState, mut requests: Vec<LockBuilder>, wait_start: WaitStart) -> Self {
         let now = client.clock.now();
+        let observed = observe(&mut requests, now);
         Self {
             client,
             guards: Vec::with_capacity(requests.len()),
@@ -63,6 +67,14 @@ impl<'a> LockGroup<'a> {
             wait_began: now,
             limits_computed_at: now,
             uses_chains: true,
+            observed,
+        }
+    }
+
+    /// Sets the error that the observer gets when the group is dropped, unless all locks were granted.
+    pub(crate) fn set_error(&mut self, error: &Error) {
+        if let Some(wait) = &mut self.observed {
+            wait.set_error(error);
         }
     }
 
@@ -90,14 +102,25 @@ impl<'a> LockGroup<'a> {
             self.enclosing.add_to_request(&mut request.options, &client);
             let guard = if is_multi_key {
                 let key = request.options.key.clone();
-                let result = self.unless_lost(request.into_future()).await;
+                let result = self.unless_lost(request.send_unobserved()).await;
                 result.inspect_err(|error| log_timeout(&key, error))?
             } else {
-                request.await?
+                request.send_unobserved().await?
             };
             self.push(client, guard, &mut after_wait);
         }
 
+        self.confirm().await?;
+        if let Some(wait) = self.observed.take() {
+            Guard::report_grants(&mut self.guards, *wait);
+            // A lock may have been lost while the observer was running.
+            self.confirm().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the leases of all locks are confirmed.
+    async fn confirm(&mut self) -> Result<(), Error> {
         // Order: check the last lock first. Confirming it may take a round trip, during which an earlier lock can be
         // lost.
         for guard in self.guards.iter().rev() {
@@ -147,6 +170,9 @@ impl<'a> LockGroup<'a> {
         let was_contended = !guard.waited().is_zero();
         self.enclosing.push(client, &guard);
         self.guards.push(guard);
+        if let Some(wait) = &mut self.observed {
+            wait.current = self.guards.len();
+        }
         if self.wait_start == WaitStart::Call {
             return;
         }
@@ -182,8 +208,21 @@ impl<'a> LockGroup<'a> {
     }
 }
 
-/// Logs the key that timed out, because the error of a multi-key call does not name it. `WouldWait` also counts, since
-/// it is the result when the computed timeout is zero.
+/// Reports that `requests` are waiting since `began`, if anything observes them.
+fn observe(requests: &mut [LockBuilder], began: Duration) -> Option<Box<ObservedWait>> {
+    let client = &requests.first()?.inner;
+    if !is_observed(client) {
+        return None;
+    }
+    let mut wait = Box::new(ObservedWait::new(Arc::clone(client), began));
+    for request in requests {
+        wait.add(&request.inner, Arc::make_mut(&mut request.options));
+    }
+    Some(wait)
+}
+
+/// Logs the key that timed out, because the error only names it if another client blocked it. `WouldWait` also counts,
+/// since it is the result when the computed timeout is zero.
 fn log_timeout(key: &str, error: &Error) {
     if let Error::NotAcquired { reason, .. } = error
         && matches!(reason, RefusedReason::WaitTimeout | RefusedReason::WouldWait)

@@ -7,11 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tracing::Span;
+
 use crate::Error;
+use crate::lock::observed::{HoldSlot, ObservedHold, ObservedWait};
 use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus, StatusReader};
 use crate::session::handle::LockHandle;
-use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, Unlocked};
+use crate::types::{LockState, LostReason, Outcome, OutcomeStatus, ReleaseRequest, RenewResult, Unlocked};
 
 /// A held lock. The client renews its lease in the background, and releases it in the background when the guard is
 /// dropped.
@@ -27,6 +30,8 @@ pub struct Guard {
     handle: LockHandle,
     grant: Grant,
     is_marked_finished: AtomicBool,
+    // Order: dropped after `handle`, so that a slow observer does not delay the unlock.
+    observed: Option<Box<HoldSlot>>,
 }
 
 impl fmt::Debug for Guard {
@@ -45,6 +50,32 @@ impl Guard {
             handle,
             grant,
             is_marked_finished: AtomicBool::new(false),
+            observed: None,
+        }
+    }
+
+    /// Ends `wait` with the grants of `guards`, which has one guard per key, and starts to observe their holds.
+    pub(crate) fn report_grants(guards: &mut [Self], wait: ObservedWait) {
+        let holds = wait.grant(guards.iter().map(|guard| (guard.fencing_token(), guard.status())));
+        for (guard, hold) in guards.iter_mut().zip(holds) {
+            guard.observed = Some(Box::new(hold));
+        }
+    }
+
+    /// Returns the span in which the lock's callback runs.
+    pub(crate) fn span(&self) -> Span {
+        self.observed.as_ref().map_or_else(Span::none, |hold| hold.span())
+    }
+
+    /// Call this before an unlock. Dropping the result reports the end of the hold.
+    pub(crate) fn end_observation(&self, outcome: OutcomeStatus) -> Option<Box<ObservedHold>> {
+        self.observed.as_ref()?.end(outcome)
+    }
+
+    /// Ends the observation without an event, because the lock outlives its caller.
+    pub(crate) fn forget_observation(&self) {
+        if let Some(hold) = &self.observed {
+            hold.forget();
         }
     }
 
@@ -315,6 +346,7 @@ impl Guard {
 
     /// Like [`unlock`](Self::unlock), but borrows the guard, which other code may still be reading.
     pub(crate) async fn unlock_shared(&self, outcome: Outcome) -> Result<Unlocked, Error> {
+        let _reports_end = self.end_observation(outcome.status);
         if self.start_unlock(outcome)
             && let Some(answer) = self.handle.status.unlock_result().await
         {
@@ -429,6 +461,7 @@ impl Guard {
         }
         // Disarm the handle only now, so that dropping it on any of the error paths above releases the lock.
         *self.handle.is_ended.get_mut() = true;
+        self.forget_observation();
         Ok(self.grant.fencing_token)
     }
 }

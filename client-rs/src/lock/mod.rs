@@ -1,11 +1,14 @@
 //! The builders for lock requests, and their futures, which [`wait`] for the grant and requeue if necessary.
 //!
 //! A request passes its [`options`] to the session. The session writes a [`status`], which the [`guard`] reads.
+//! [`observed`] reports waits and holds.
 
 mod chain;
 pub(crate) mod enclosing;
 pub(crate) mod group;
 pub(crate) mod guard;
+pub(crate) mod notes;
+pub(crate) mod observed;
 pub(crate) mod options;
 pub(crate) mod status;
 pub(crate) mod wait;
@@ -13,6 +16,7 @@ pub(crate) mod wait;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ use crate::Error;
 use crate::client::state::ClientState;
 use crate::lock::enclosing::Enclosing;
 use crate::lock::guard::Guard;
+use crate::lock::observed::{ObservedWait, is_observed};
 use crate::lock::options::LockOptions;
 use crate::lock::wait::{has_lost_place, wait_for_grant, wait_timeout};
 use crate::session::handle::{LockHandle, request_lock};
@@ -201,6 +206,19 @@ impl LockBuilder {
             inner: Arc::clone(&self.inner),
             options: Arc::new(options),
         }
+    }
+
+    /// Sends the request of a group, which reports the waits of all its keys itself.
+    pub(crate) fn send_unobserved(mut self) -> LockFuture {
+        self.apply_enclosing_locks();
+        queue_for_lock(self.inner, self.options)
+    }
+
+    #[inline]
+    fn apply_enclosing_locks(&mut self) {
+        let enclosing = Enclosing::current();
+        enclosing.warn_of_own_lock(&self.options, &self.inner);
+        enclosing.add_to_request(&mut self.options, &self.inner);
     }
 
     /// Like [`request_id`](Self::request_id), for an ID that no request has used yet, so a free key takes only one
@@ -393,40 +411,68 @@ impl IntoFuture for LockBuilder {
     type IntoFuture = LockFuture;
 
     fn into_future(mut self) -> LockFuture {
-        let enclosing = Enclosing::current();
-        enclosing.warn_of_own_lock(&self.options, &self.inner);
-        enclosing.add_to_request(&mut self.options, &self.inner);
-        start(self.inner, self.options, |inner, mut options| async move {
-            check_options(&inner, &options)?;
-            if options.wait_limit().is_some() {
-                let now = inner.clock.now();
-                Arc::make_mut(&mut options).count_wait_from(now, now);
-            }
-
-            let mut handle = request_lock(inner, options);
-            let mut is_last_attempt = false;
-            loop {
-                match wait_for_grant(&handle, Duration::ZERO).await {
-                    // The server dropped the request because this process was stalled at the time of the grant, or
-                    // could not reach the server. The caller is still waiting, so requeue.
-                    Err(error) if has_lost_place(&error) && handle.options.can_requeue() => {
-                        // Bound: requeue only once after the deadline, even if every lease expires in transit.
-                        if is_last_attempt {
-                            return Err(wait_timeout());
-                        }
-                        let now = handle.inner.clock.now();
-                        is_last_attempt = handle.options.deadline.is_some_and(|deadline| deadline <= now);
-                        handle = request_again(handle);
-                    }
-                    Err(error) => {
-                        report_winner(&handle);
-                        return Err(error);
-                    }
-                    Ok(grant) => return Ok(Guard::new(handle, grant)),
-                }
-            }
-        })
+        self.apply_enclosing_locks();
+        if is_observed(&self.inner) {
+            return observe(self.inner, self.options, queue_for_lock);
+        }
+        queue_for_lock(self.inner, self.options)
     }
+}
+
+/// Returns the future of a [`LockBuilder`].
+fn queue_for_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -> LockFuture {
+    start(inner, options, |inner, mut options| async move {
+        check_options(&inner, &options)?;
+        if options.wait_limit().is_some() {
+            let now = inner.clock.now();
+            Arc::make_mut(&mut options).count_wait_from(now, now);
+        }
+
+        let mut handle = request_lock(inner, options);
+        let mut is_last_attempt = false;
+        loop {
+            match wait_for_grant(&handle, Duration::ZERO).await {
+                // The server dropped the request because this process was stalled at the time of the grant, or
+                // could not reach the server. The caller is still waiting, so requeue.
+                Err(error) if has_lost_place(&error) && handle.options.can_requeue() => {
+                    // Bound: requeue only once after the deadline, even if every lease expires in transit.
+                    if is_last_attempt {
+                        return Err(wait_timeout(&handle));
+                    }
+                    let now = handle.inner.clock.now();
+                    is_last_attempt = handle.options.deadline.is_some_and(|deadline| deadline <= now);
+                    handle = request_again(handle);
+                }
+                Err(error) => {
+                    report_winner(&handle);
+                    return Err(error);
+                }
+                Ok(grant) => return Ok(Guard::new(handle, grant)),
+            }
+        }
+    })
+}
+
+/// Wraps the future that `acquire` returns, and reports its wait and hold.
+#[inline(never)]
+fn observe(
+    inner: Arc<ClientState>,
+    mut options: Arc<LockOptions>,
+    acquire: fn(Arc<ClientState>, Arc<LockOptions>) -> LockFuture,
+) -> LockFuture {
+    Box::pin(async move {
+        let began = inner.clock.now();
+        let mut wait = ObservedWait::new(Arc::clone(&inner), began);
+        let request = Arc::make_mut(&mut options);
+        wait.add(&inner, request);
+        // The observer's time counts against the wait timeout.
+        request.count_wait_from(began, inner.clock.now());
+
+        let result = acquire(inner, options).await;
+        let mut guard = result.inspect_err(|error| wait.set_error(error))?;
+        Guard::report_grants(slice::from_mut(&mut guard), wait);
+        Ok(guard)
+    })
 }
 
 /// Returns a future that runs `acquire` in the key's keyspace partition. After a redirect to another partition, the
@@ -478,11 +524,19 @@ impl IntoFuture for TryLockBuilder {
     type IntoFuture = LockFuture;
 
     fn into_future(self) -> LockFuture {
-        start(self.inner, self.options, |inner, options| async move {
-            check_options(&inner, &options)?;
-            let handle = request_lock(inner, options);
-            let grant = wait_for_grant(&handle, Duration::ZERO).await?;
-            Ok(Guard::new(handle, grant))
-        })
+        if is_observed(&self.inner) {
+            return observe(self.inner, self.options, try_for_lock);
+        }
+        try_for_lock(self.inner, self.options)
     }
+}
+
+/// Returns the future of a [`TryLockBuilder`].
+fn try_for_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -> LockFuture {
+    start(inner, options, |inner, options| async move {
+        check_options(&inner, &options)?;
+        let handle = request_lock(inner, options);
+        let grant = wait_for_grant(&handle, Duration::ZERO).await?;
+        Ok(Guard::new(handle, grant))
+    })
 }

@@ -1,10 +1,11 @@
 //! The key and options of a lock request. The builders fill them in, and the session sends them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
+use crate::lock::notes::LockNotes;
 use crate::types::job_record::JobSummary;
 use crate::types::key_state::Queued;
 use crate::types::{Mode, OnDisconnect, SameOwner};
@@ -12,6 +13,8 @@ use crate::types::{Mode, OnDisconnect, SameOwner};
 /// Bound: the combined size of a request's key, owner, metadata and job ID, so that the request always fits in a
 /// message. The server accepts up to 1,920 bytes.
 const TEXT_BYTES_MAX: usize = 2_800;
+/// The server's default limit for the names and values of a request's metadata.
+const METADATA_BYTES_MAX: usize = 1_024;
 /// Bound: the number of enclosing keys that the server accepts and, below, their total size, which must fit in a
 /// message together with `TEXT_BYTES_MAX`.
 pub(crate) const ENCLOSING_KEYS_MAX: usize = 100;
@@ -67,6 +70,8 @@ pub(crate) struct LockOptions {
     pub on_suspended: Option<OnSuspended>,
     pub on_skipped: Option<OnSkipped>,
     pub report_contention: bool,
+    /// Set if the request is [observed](super::observed).
+    pub notes: Option<Arc<LockNotes>>,
 }
 
 impl LockOptions {
@@ -99,6 +104,7 @@ impl LockOptions {
             same_owner: _,
             on_suspended: _,
             on_skipped: _,
+            notes: _,
             lock_delay,
             max_hold,
             min_hold,
@@ -171,7 +177,7 @@ impl LockOptions {
     /// Rejects a request that would not fit in a message, because sending it would terminate the stream that all locks
     /// share.
     pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
-        let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let metadata = self.metadata_bytes();
         let once = self.once.as_ref().map_or(0, String::len);
         let bytes = self.key.len() + owner.len() + metadata + once;
         if bytes > TEXT_BYTES_MAX {
@@ -180,6 +186,32 @@ impl LockOptions {
             return Err(Error::Argument(problem));
         }
         Ok(())
+    }
+
+    fn metadata_bytes(&self) -> usize {
+        self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+
+    /// Adds the observer's `entries`, except those that the application has set. Adds none if that would make the
+    /// request too large. Returns the names of the added entries.
+    pub(crate) fn add_metadata_if_it_fits(&mut self, mut entries: HashMap<String, String>, owner: &str) -> Vec<String> {
+        entries.retain(|name, _| !self.metadata.contains_key(name));
+        let names = Vec::from_iter(entries.keys().cloned());
+        self.metadata.extend(entries);
+        if self.metadata_bytes() <= METADATA_BYTES_MAX && self.check_size(owner).is_ok() {
+            return names;
+        }
+        self.metadata.retain(|name, _| !names.contains(name));
+        Vec::new()
+    }
+
+    /// Removes the observer's metadata from this `Arc` only (copy-on-write). Returns false if there was none.
+    pub(crate) fn remove_added_metadata(self: &mut Arc<Self>) -> bool {
+        let Some(notes) = self.notes.clone() else { return false };
+        let metadata = &mut Arc::make_mut(self).metadata;
+        let count = metadata.len();
+        metadata.retain(|name, _| !notes.added_names.contains(name));
+        metadata.len() < count
     }
 
     /// Returns the shorter of `wait` and `timeout`, or `None` if neither is set.

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use crate::log::Log;
 use crate::types::job_record::JobSummary;
+use crate::types::refusal::Obstacle;
 use crate::types::{LostReason, Outcome, ReleaseRequest, Unlocked};
 use crate::work::signal::Signal;
 use crate::{Error, convert};
@@ -123,6 +124,8 @@ struct StatusSlots {
     unlock_result: Option<Result<Unlocked, Error>>,
     /// Wakes the task that is waiting for `grant` or `unlock_result`.
     caller: Option<Waker>,
+    /// The last holder that a `Queued` event has named. It is only converted if the wait times out.
+    blocker: Option<Box<v1::Holder>>,
     on_loss: Option<OnLoss>,
     /// Raised as soon as the status has an [`end_reason`](LockStatus::end_reason).
     stop: Option<Arc<Signal>>,
@@ -204,6 +207,10 @@ impl StatusWriter {
         }
     }
 
+    pub(crate) fn set_blocker(&self, holder: Box<v1::Holder>) {
+        self.shared.slots().blocker = Some(holder);
+    }
+
     /// Stores the result of the lock request. Returns the caller's waker if the caller is waiting.
     pub(crate) fn answer_request(&self, answer: Result<Grant, Error>) -> Option<Waker> {
         let mut slots = self.shared.slots();
@@ -238,6 +245,12 @@ impl Drop for StatusWriter {
 impl StatusReader {
     pub(crate) fn read(&self) -> impl Deref<Target = LockStatus> {
         LockedStatus(self.shared.slots())
+    }
+
+    /// Returns the last holder of `key` that the request has waited for.
+    pub(crate) fn last_blocker(&self, key: &str) -> Option<Obstacle> {
+        let wire = self.shared.slots().blocker.clone()?;
+        Some(Obstacle::Holder(Box::new(convert::keys::last_blocker(*wire, key))))
     }
 
     /// Registers `callback` to run as soon as the lock is lost, replacing any earlier callback. It may run with the

@@ -75,7 +75,7 @@ async fn wait_for_acknowledgment(handle: &LockHandle, limit: Duration) -> Result
     };
     match answer {
         // The caller would requeue, but the wait has expired.
-        Err(error) if has_lost_place(&error) => Err(wait_timeout()),
+        Err(error) if has_lost_place(&error) => Err(wait_timeout(handle)),
         answer => answer,
     }
 }
@@ -91,10 +91,11 @@ pub(super) fn has_lost_place(error: &Error) -> bool {
     )
 }
 
-pub(super) fn wait_timeout() -> Error {
+/// The error for a wait that the client has ended itself, so that there is no refusal to name the holder.
+pub(super) fn wait_timeout(handle: &LockHandle) -> Error {
     Error::NotAcquired {
         reason: RefusedReason::WaitTimeout,
-        obstacle: None,
+        obstacle: handle.status.last_blocker(&handle.options.key),
     }
 }
 
@@ -106,13 +107,25 @@ fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
     match connections.last_error() {
         // The server is reachable but returned an error, for example because a limit was exceeded.
         Some(error) if !error.is_unavailable() => error,
-        Some(error) => Error::no_answer(error.to_string()),
-        None if was_busy || handle.status.read().was_disconnected => wait_timeout(),
+        Some(error) => no_answer(handle, error.to_string()),
+        None if was_busy || handle.status.read().was_disconnected => wait_timeout(handle),
         // The server's timer may have started later than the client's, for example after a failover.
-        None if handle.is_waiting_in_queue() => wait_timeout(),
+        None if handle.is_waiting_in_queue() => wait_timeout(handle),
         None => match connections.unfinished_lookup() {
-            Some(lookup) => Error::no_answer(lookup.to_string()),
-            None => Error::no_answer(format!("{} did not respond within {limit:.1?}", connections.url())),
+            Some(lookup) => no_answer(handle, lookup.to_string()),
+            None => no_answer(
+                handle,
+                format!("{} did not respond within {limit:.1?}", connections.url()),
+            ),
         },
+    }
+}
+
+/// Returns `NO_ANSWER` with `message`, followed by the holder if the request had been queued behind one.
+fn no_answer(handle: &LockHandle, message: String) -> Error {
+    let key = &handle.options.key;
+    match handle.status.last_blocker(key) {
+        Some(blocker) => Error::no_answer(format!("{message} (lock {key} was {blocker})")),
+        None => Error::no_answer(message),
     }
 }

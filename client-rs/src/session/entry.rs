@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::Error;
+use ticketlock_proto::v1;
+
 use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus};
 use crate::types::{LostReason, OnDisconnect, Unlocked};
+use crate::{Error, convert};
 
 pub(super) trait LockObserver {
     /// A value that the session keeps until an unlock has finished, so that `flush` can wait for it.
@@ -20,6 +22,9 @@ pub(super) trait LockObserver {
     /// Called once, with the grant or an error. Returns the caller's waker if the caller is waiting.
     #[must_use]
     fn on_answer(&mut self, answer: Result<Grant, Error>) -> Option<Waker>;
+
+    /// Called with the holder that a `Queued` event names.
+    fn on_blocked(&mut self, _holder: Box<v1::Holder>) {}
 
     /// Called after each change of the lock's status.
     fn on_status_changed(&mut self, status: &LockStatus);
@@ -301,9 +306,23 @@ impl<C: LockObserver> LockEntry<C> {
         change(&mut self.status);
         // Order: log first, because the application may exit as soon as it learns of the loss.
         if !was_lost && let Some(reason) = &self.status.lost_reason {
+            if let Some(notes) = &self.options.notes {
+                notes.set_lost();
+            }
             self.log_loss(reason);
         }
         self.observer.on_status_changed(&self.status);
+    }
+
+    /// Keeps the holder that the queued request waits for, to explain the wait later.
+    pub(super) fn set_blocker(&mut self, holder: Box<v1::Holder>) {
+        if let Some(notes) = &self.options.notes {
+            notes.set_blocker(convert::keys::last_blocker(
+                v1::Holder::clone(&holder),
+                &self.options.key,
+            ));
+        }
+        self.observer.on_blocked(holder);
     }
 
     /// Logs a warning about a lost lock, unless the caller never received the lock or has closed the client.

@@ -180,20 +180,20 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Handles the rejection of a request, either on arrival or after waiting.
     fn on_refused(&mut self, id: u64, mut wire: v1::Refused) {
+        let Some(entry) = self.locks.get_mut(&id) else { return };
         // Order: set `winner` first, because the caller reads it as soon as it gets the error.
-        if let Some(winner) = wire.winner.take()
-            && let Some(entry) = self.locks.get_mut(&id)
-        {
+        if let Some(winner) = wire.winner.take() {
             entry.update_status(|status| status.winner = Some(Arc::new(convert::jobs::summary(*winner))));
         }
-        self.report_refusal(id, convert::keys::refused(wire));
+        let error = convert::keys::refused(wire, &entry.options.key);
+        self.report_refusal(id, error);
     }
 
     /// Handles a queue position. Returns the callback that reports it, if the caller has set one.
     fn on_queued(
         &mut self,
         id: u64,
-        wire: v1::Queued,
+        mut wire: v1::Queued,
         details: Option<Box<v1::WaitDetails>>,
         now: Duration,
     ) -> Option<QueuedCallback> {
@@ -216,6 +216,9 @@ impl<C: LockObserver> SessionState<C> {
         entry.phase = Phase::Queued {
             is_on_this_stream: true,
         };
+        if let Some(holder) = wire.holder.take() {
+            entry.set_blocker(holder);
+        }
 
         let callback = entry.options.on_queued.clone()?;
         Some(QueuedCallback {
@@ -349,6 +352,16 @@ impl<C: LockObserver> SessionState<C> {
         // The error has ended the call, so heartbeats renew the lock only after a new grant.
         if let Some(hold) = entry.hold_mut() {
             hold.granted_as_of = None;
+        }
+
+        // The server's limit may be below the default, and the observer's metadata must never fail a request.
+        if error.reason() == "INVALID_METADATA" && entry.options.remove_added_metadata() {
+            entry.delivery.forget_attempt();
+            entry.delivery = Delivery::BackingOff {
+                is_resumed: entry.delivery.is_resumed(),
+            };
+            self.retries.insert((now, id));
+            return;
         }
 
         let is_held = entry.is_held();

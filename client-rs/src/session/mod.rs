@@ -34,6 +34,7 @@ mod unlocks;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::task::Waker;
 
+use ticketlock_proto::v1;
 use tokio::sync::Notify;
 
 use crate::Error;
@@ -74,6 +75,10 @@ impl LockObserver for StatusWriter {
 
     fn on_answer(&mut self, answer: Result<Grant, Error>) -> Option<Waker> {
         self.answer_request(answer)
+    }
+
+    fn on_blocked(&mut self, holder: Box<v1::Holder>) {
+        self.set_blocker(holder);
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {

@@ -59,6 +59,11 @@ pub struct LockInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
+    /// The key that is held. Only set in an [`Error`](crate::Error) or [`Observation`](crate::Observation).
+    pub key: String,
+    /// True if this describes the holder as the server last reported it to a queued request, rather than at the end of
+    /// that request's wait. The key may have changed hands since, and the times are those of that report.
+    pub may_be_outdated: bool,
     /// The owner name of the client.
     pub owner: String,
     /// The ticket number that the server assigned to the request.
@@ -109,6 +114,8 @@ impl Holder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiter {
+    /// The key that the client waits for. Only set in an [`Error`](crate::Error).
+    pub key: String,
     /// The owner name of the client.
     pub owner: String,
     /// The ticket number that the server assigned to the request.

@@ -1,6 +1,6 @@
 //! The public types that say why a lock request was not granted.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use crate::types::key_state::{Holder, Waiter};
@@ -107,15 +107,22 @@ pub struct DeadlockStep {
     pub key: String,
 }
 
+impl Obstacle {
+    /// Returns the key on which the request was blocked, if the obstacle has it.
+    pub(crate) fn key(&self) -> Option<&str> {
+        let key = match self {
+            Self::Holder(holder) => &holder.key,
+            Self::Waiter(waiter) => &waiter.key,
+            Self::LockDelay(_) | Self::Operator { .. } | Self::Deadlock(_) => return None,
+        };
+        (!key.is_empty()).then_some(key.as_str())
+    }
+}
+
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Holder(holder) if holder.owner.is_empty() => f.write_str("held by another client"),
-            Self::Holder(holder) => write!(
-                f,
-                "held by {} with fencing token {}",
-                holder.owner, holder.fencing_token
-            ),
+            Self::Holder(holder) => write_holder(f, holder),
             Self::Waiter(waiter) if waiter.owner.is_empty() => f.write_str("another client is ahead in the queue"),
             Self::Waiter(waiter) => write!(
                 f,
@@ -133,6 +140,46 @@ impl fmt::Display for Obstacle {
             Self::Operator { by, message } => write!(f, "{by}: {message}"),
             Self::Deadlock(steps) => write_deadlock(f, steps),
         }
+    }
+}
+
+fn write_holder(f: &mut fmt::Formatter<'_>, holder: &Holder) -> fmt::Result {
+    if holder.may_be_outdated {
+        f.write_str("last seen ")?;
+    }
+    let owner = name_or(&holder.owner, "another client");
+    write!(f, "held by {} for {:.1?}", Escaped(owner), holder.held)?;
+    if holder.fencing_token != 0 {
+        write!(f, " with fencing token {}", holder.fencing_token)?;
+    }
+    if holder.may_be_outdated {
+        f.write_str(" while the request was queued")?;
+    }
+
+    // A command line can contain secrets, and errors end up in logs.
+    let shown = holder.metadata.iter().filter(|(name, _)| *name != "command");
+    for (number, (name, value)) in shown.enumerate() {
+        let separator = if number == 0 { "; " } else { ", " };
+        write!(f, "{separator}{}={}", Escaped(name), Escaped(value))?;
+    }
+    Ok(())
+}
+
+/// Displays another client's text so that it cannot break or reorder the line of a log.
+struct Escaped<'a>(&'a str);
+
+impl fmt::Display for Escaped<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for character in self.0.chars() {
+            // The line and paragraph separators, and the bidirectional overrides and isolates.
+            let affects_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if character.is_control() || affects_layout {
+                write!(f, "{}", character.escape_default())?;
+            } else {
+                f.write_char(character)?;
+            }
+        }
+        Ok(())
     }
 }
 

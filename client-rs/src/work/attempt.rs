@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::runtime::Runtime;
+use tracing::{Instrument as _, Span};
 
 use super::ending::{AtEnd, Ending, Release, judge_release};
 use super::error::{Interruption, RunError};
@@ -20,6 +21,7 @@ use crate::lock::enclosing::Enclosing;
 use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
 use crate::types::Outcome;
+use crate::types::refusal::RefusedReason;
 
 /// How long a cancelled call waits for the unlock's response. The unlock then continues in the background.
 const CANCELLED_UNLOCK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -35,7 +37,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, E>>>(
         Err(refusal) => return Ending::refused(refusal, caller.interruption()),
     };
 
-    let working = async { work(locks.guards.clone(), locks.stop()).await };
+    let working = async { work(locks.guards.clone(), locks.stop()).await }.instrument(locks.span());
     let working = AssertUnwindSafe(working).catch_unwind();
     let ended = enclosing.around(locks.stop().around(working)).await;
 
@@ -63,7 +65,7 @@ pub(crate) fn run_blocking<T, E>(
     let (locks, enclosing) = runtime.block_on(acquiring).map_err(RunError::NotBegun)?;
 
     let guard = locks.guards.clone().remove(0);
-    let working = AssertUnwindSafe(|| work(&guard, &locks.stop()));
+    let working = AssertUnwindSafe(|| locks.span().in_scope(|| work(&guard, &locks.stop())));
     let ended = enclosing.around_blocking(|| locks.stop().around_blocking(|| catch_unwind(working)));
 
     runtime.block_on(locks.release(ended)).conclude()
@@ -93,13 +95,20 @@ impl<'a> WorkLocks<'a> {
             options.is_released_by_work = true;
         }
         let mut group = LockGroup::new(client, requests, WaitStart::Call);
-        tokio::select! {
+        let acquired = tokio::select! {
             biased;
-            () = linked_stop.stop.requested() => return Err(caller.refusal()),
-            acquired = group.acquire(|_| {}) => acquired?,
-            error = limit.acquisition_timed_out(client) => return Err(error),
+            () = linked_stop.stop.requested() => Err(caller.refusal()),
+            acquired = group.acquire(|_| {}) => acquired,
+            error = limit.acquisition_timed_out(client) => Err(error),
+        };
+        acquired.inspect_err(|error| group.set_error(error))?;
+        if !limit.raise_on_expiry(&caller.cancellation) {
+            let blocker = |guard: &Guard| guard.status().last_blocker(guard.key());
+            return Err(Error::NotAcquired {
+                reason: RefusedReason::WaitTimeout,
+                obstacle: group.guards.iter().rev().find_map(blocker),
+            });
         }
-        limit.raise_on_expiry(&caller.cancellation)?;
 
         let guards = Vec::from_iter(group.guards.into_iter().map(Arc::new));
         let locks = Self {
@@ -114,6 +123,11 @@ impl<'a> WorkLocks<'a> {
 
     fn stop(&self) -> Stop {
         self.linked_stop.stop.clone()
+    }
+
+    /// Returns the span in which the callback runs: that of the first lock's hold.
+    fn span(&self) -> Span {
+        self.guards.first().map_or_else(Span::none, |guard| guard.span())
     }
 
     /// Releases the locks after the callback has exited with the result `ended`. If the callback panicked, resumes the
@@ -144,7 +158,10 @@ impl<'a> WorkLocks<'a> {
             Ok(Ok(_)) if !is_interrupted => Outcome::success(),
             _ => Outcome::failure(""),
         };
+        // Order: report the holds after all unlocks, so that a slow observer delays none of them.
+        let holds = Vec::from_iter(guards.iter().filter_map(|guard| guard.end_observation(outcome.status)));
         let releases = join_all(guards.iter().map(|guard| release(self.caller, guard, outcome.clone()))).await;
+        drop(holds);
 
         Ending {
             work: Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),
@@ -186,6 +203,7 @@ impl Drop for WorkLocks<'_> {
                 "runtime shut down while a callback was running; keeping its lock for one more lease. \
                  Await the call with `until`, or await `close`, before the runtime shuts down"
             );
+            guard.forget_observation();
             self.caller.client.background.spawn(async move {
                 tokio::time::sleep(guard.ttl()).await;
                 drop(guard);

@@ -13,7 +13,6 @@ use super::signal::Signal;
 use crate::Error;
 use crate::client::state::ClientState;
 use crate::lock::wait::LAST_ANSWER_TIMEOUT;
-use crate::types::refusal::RefusedReason;
 
 /// The timer for [`LockBuilder::timeout`](crate::LockBuilder::timeout), or `None` if the call has no timeout.
 pub(super) struct RunTimeout(Option<Pin<Box<Sleep>>>);
@@ -39,19 +38,14 @@ impl RunTimeout {
         Error::no_answer(format!("{} did not respond in time", client.connections.url()))
     }
 
-    /// Arranges for the client's thread to raise `signal` when the timeout expires. Fails if it has already expired.
-    pub(super) fn raise_on_expiry(&mut self, signal: &Arc<Signal>) -> Result<(), Error> {
-        let Some(timer) = &mut self.0 else { return Ok(()) };
+    /// Arranges for the client's thread to raise `signal` when the timeout expires. Returns false if it has already
+    /// expired.
+    pub(super) fn raise_on_expiry(&mut self, signal: &Arc<Signal>) -> bool {
+        let Some(timer) = &mut self.0 else { return true };
         // Opt out of tokio's cooperative scheduling. An exhausted budget would call the waker just to yield, which
         // would raise the signal too early.
         let timer = pin!(unconstrained(timer));
         let waker = Waker::from(Arc::clone(signal));
-        if timer.poll(&mut Context::from_waker(&waker)).is_ready() {
-            return Err(Error::NotAcquired {
-                reason: RefusedReason::WaitTimeout,
-                obstacle: None,
-            });
-        }
-        Ok(())
+        timer.poll(&mut Context::from_waker(&waker)).is_pending()
     }
 }

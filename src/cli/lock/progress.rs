@@ -286,7 +286,7 @@ fn is_caller(holder: &Holder) -> bool {
 pub async fn describe_current_obstacle(client: &Client, key: &str) -> Option<String> {
     let info = current_state(client, key).await;
     if !info.holders.is_empty() {
-        return Some(describe_holders(&info.holders));
+        return Some(describe_blockers(&info.holders));
     }
     match &info.freeze {
         Some(freeze) => Some(describe_freeze(freeze)),
@@ -301,6 +301,28 @@ async fn current_state(client: &Client, key: &str) -> LockInfo {
         Ok(Ok(info)) => info,
         _ => LockInfo::default(),
     }
+}
+
+/// Like [`describe_holders`], followed by the first holder's remaining metadata, such as the ID of its trace.
+pub fn describe_blockers(holders: &[Holder]) -> String {
+    let text = describe_holders(holders);
+    let Some(first) = holders.first() else { return text };
+
+    let is_shown_already = |name: &str, value: &str| match name {
+        "pid" | "command" => true,
+        "host" => first.owner.ends_with(&format!("@{value}")),
+        "until" | "reason" => first.is_manual(),
+        _ => false,
+    };
+    let remaining = first
+        .metadata
+        .iter()
+        .filter(|(name, value)| !is_shown_already(name, value));
+    let entries = Vec::from_iter(remaining.map(|(name, value)| format!("{}={}", printable(name), printable(value))));
+    if entries.is_empty() {
+        return text;
+    }
+    format!("{text}; {}", entries.join(", "))
 }
 
 /// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".

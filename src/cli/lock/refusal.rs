@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, stderr};
 use ticketlock_client::{Client, Error, JobState, JobSummary, Obstacle, RefusedReason};
 
 use super::acquire::{Refusal, has_lost_its_place};
-use super::progress::{describe_current_obstacle, describe_holders};
+use super::progress::{describe_blockers, describe_current_obstacle};
 use crate::cli::args::LockArgs;
 use crate::cli::exit;
 use crate::cli::output::jobs::describe_origin;
@@ -113,7 +113,14 @@ fn describe_higher_number(args: &LockArgs, winner: &JobSummary) -> String {
 /// Describes why a lock was not acquired, with the name of the holder if it is known.
 async fn describe(client: &Client, key: &str, reason: RefusedReason, obstacle: Option<&Obstacle>) -> String {
     let cause = match obstacle {
-        Some(Obstacle::Holder(holder)) => Some(describe_holders(std::slice::from_ref(&**holder))),
+        Some(Obstacle::Holder(holder)) if !holder.may_be_outdated => {
+            Some(describe_blockers(std::slice::from_ref(&**holder)))
+        }
+        // The key's state says more, such as when a freeze ends, or which holder the waiter ahead is waiting for.
+        Some(other) if reason == RefusedReason::WaitTimeout => {
+            let current = describe_current_obstacle(client, key).await;
+            current.or_else(|| Some(printable(&other.to_string())))
+        }
         Some(other) => Some(printable(&other.to_string())),
         None => describe_current_obstacle(client, key).await,
     };

@@ -63,10 +63,13 @@ fn work_of(word: &str) -> Result<Result<(), ()>, Error> {
         ["error"] | ["nested", _] => Ok(Err(())),
         ["not_acquired", reason] => {
             let reason = v1::RefusedReason::from_str_name(&format!("REFUSED_REASON_{reason}"));
-            Err(convert::keys::refused(v1::Refused {
-                reason: reason.expect("a known reason").into(),
-                ..v1::Refused::default()
-            }))
+            Err(convert::keys::refused(
+                v1::Refused {
+                    reason: reason.expect("a known reason").into(),
+                    ..v1::Refused::default()
+                },
+                "k",
+            ))
         }
         ["status", code, reason] => Err(error_of(code, reason, None)),
         ["busy", reason] => Err(error_of("RESOURCE_EXHAUSTED", reason, Some(Duration::from_secs(1)))),
