@@ -7,6 +7,7 @@
 //! many NAME KEY,KEY… OPTION…  the same for several keys; `-` is the empty list
 //! lead NAME KEY OPTION…       the same for a leader
 //!                             Options: ttl=MS, wait=MS, deadline=MS (for the whole call), max_hold=MS, once=ID, sequence=NUMBER,
+//!                             label=TEXT (metadata),
 //!                             shared, reentrant (except in Rust), inside=OTHER (the work of OTHER makes this call, and awaits it),
 //!                             escalate (that work then ends with the error of this call),
 //!                             via=HOST:PORT (uses a new client with this server)
@@ -30,6 +31,23 @@
 //!
 //! The agent writes the warnings of its client to standard error. `AGENT_TIMESTAMPS` works as in `../agent.rs`, for `began` and
 //! `told`.
+//!
+//! If `AGENT_OBSERVER` is set, the shared client has an observer, which prints each observation:
+//!
+//! ```text
+//! @KEY KIND call=NAME token=NUMBER waited=MS held=MS result=TEXT blocker=OWNER/TRACE
+//! ```
+//!
+//! It reads NAME from the caller's context, such as a thread-local variable. TRACE is the blocker's metadata entry `trace`. A missing
+//! number is 0, and missing text is `-`. On `waiting`, it adds the metadata `trace=of-KEY` and `label=observer`. Some key prefixes make
+//! it misbehave:
+//!
+//! ```text
+//! large/   on `waiting`, it also adds 1,024 bytes of `padding`
+//! throw/   it throws, panics, or returns a rejected promise
+//! block/   on `granted`, it blocks its thread for 3 s
+//! hang/    it returns a promise or future that never completes, where the language allows that
+//! ```
 
 mod blockages;
 mod blocks;
@@ -39,6 +57,7 @@ mod known_ends;
 mod late_unlocks;
 mod leaders;
 mod nesting;
+mod observers;
 mod scene;
 mod several_keys;
 mod stopped_jobs;
@@ -111,6 +130,17 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         the_loss_of_any_key_ends_the_wait_or_the_work,
     },
     chains::{a_chain_stops_at_the_first_obstacle, a_chain_is_given_back_after_a_fault},
+    observers::{
+        a_timeout_names_the_holder,
+        a_wait_that_the_client_ends_names_the_last_holder,
+        an_observer_sees_a_wait_and_a_hold,
+        an_observer_sees_each_refusal,
+        an_observer_sees_a_loss_after_the_work,
+        an_observer_sees_all_keys_of_a_call,
+        an_observer_adds_metadata_that_fits,
+        a_failing_observer_does_not_affect_the_lock,
+        a_blocked_observer_does_not_stop_renewals,
+    },
     leaders::{a_leader_queues_again, a_stopped_leader_hands_over, a_leader_ends_with_its_work_or_a_lasting_error},
 ]);
 

@@ -11,9 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
-use ticketlock_client::{Client, Guard, LockBuilder, RunError, Stop};
+use ticketlock_client::{Client, Guard, LockBuilder, Observation, ObservationKind, RunError, Stop};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 use tokio::sync::{Mutex, Notify, mpsc};
+use tracing::{Instrument as _, Span};
+use tracing_subscriber::Registry;
+use tracing_subscriber::registry::LookupSpan as _;
 
 /// What the work does next.
 enum Step {
@@ -21,6 +24,9 @@ enum Step {
     Succeed,
     Call(Arc<Call>),
 }
+
+/// An extension of the span in which a call is made.
+struct CallName(String);
 
 struct Call {
     client: Client,
@@ -39,7 +45,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .with_ansi(false)
         .with_writer(std::io::stderr)
         .init();
-    let client = Client::builder().use_environment().connect_lazy()?;
+    let mut builder = Client::builder().use_environment();
+    if std::env::var_os("AGENT_OBSERVER").is_some() {
+        builder = builder.observer(observe);
+    }
+    let client = builder.connect_lazy()?;
     let mut calls: HashMap<String, Arc<Call>> = HashMap::new();
     let mut commands = BufReader::new(stdin()).lines();
     while let Some(command) = commands.next_line().await? {
@@ -106,6 +116,7 @@ impl Call {
                 "once" => request.once(value),
                 "sequence" => request.sequence(value.parse().expect("a number")),
                 "shared" => request.shared(),
+                "label" => request.metadata("label", value),
                 _ => request,
             };
         }
@@ -129,7 +140,8 @@ impl Call {
         };
 
         Box::pin(async move {
-            let result = run.until(self.cancellation.notified()).await;
+            let running = run.until(self.cancellation.notified());
+            let result = running.instrument(span_of_call(&self.name)).await;
             let event = match &result {
                 Ok(()) => "finished ok".to_owned(),
                 Err(RunError::NotBegun(error)) => format!("not_begun {} {error}", error.reason()),
@@ -173,6 +185,54 @@ impl Call {
         };
         println!("{name} leaving");
         result
+    }
+}
+
+fn span_of_call(name: &str) -> Span {
+    let span = tracing::info_span!("call");
+    span.with_subscriber(|(id, dispatch)| {
+        let data = dispatch.downcast_ref::<Registry>()?.span(id)?;
+        data.extensions_mut().insert(CallName(name.to_owned()));
+        Some(())
+    });
+    span
+}
+
+/// Returns the name of the innermost call whose span encloses the current one.
+fn current_call() -> Option<String> {
+    Span::current().with_subscriber(|(id, dispatch)| {
+        let mut scope = dispatch.downcast_ref::<Registry>()?.span(id)?.scope();
+        scope.find_map(|span| span.extensions().get().map(|CallName(name)| name.clone()))
+    })?
+}
+
+fn observe(event: &mut Observation) {
+    let key = event.key.as_str();
+    let blocker = event.blocker.as_ref().map(|holder| {
+        let trace = holder.metadata.get("trace").map_or("-", String::as_str);
+        format!("{}/{trace}", holder.owner)
+    });
+    println!(
+        "@{key} {} call={} token={} waited={} held={} result={} blocker={}",
+        format!("{:?}", event.kind).to_lowercase(),
+        current_call().as_deref().unwrap_or("-"),
+        event.fencing_token.unwrap_or_default(),
+        event.waited.as_millis(),
+        event.held.as_millis(),
+        if event.result.is_empty() { "-" } else { &event.result },
+        blocker.as_deref().unwrap_or("-"),
+    );
+
+    if event.kind == ObservationKind::Waiting {
+        event.metadata.insert("trace".to_owned(), format!("of-{key}"));
+        event.metadata.insert("label".to_owned(), "observer".to_owned());
+        if key.starts_with("large/") {
+            event.metadata.insert("padding".to_owned(), "x".repeat(1_024));
+        }
+    }
+    assert!(!key.starts_with("throw/"), "as requested");
+    if key.starts_with("block/") && event.kind == ObservationKind::Granted {
+        test_support::wait::outlast(Duration::from_secs(3));
     }
 }
 

@@ -133,6 +133,17 @@ impl Scene {
             .expect("the key becomes free")
     }
 
+    /// Takes a free lock as another program, with the metadata `trace=abc` and `command=secret`. Also returns its owner.
+    pub fn take_traced(&self, key: &str) -> (Guard, String) {
+        let request = self
+            .operator
+            .lock(key)
+            .metadata("trace", "abc")
+            .metadata("command", "secret");
+        let guard = self.runtime.block_on(request.into_future()).expect("free");
+        (guard, self.operator.owner().to_owned())
+    }
+
     pub fn state(&self, key: &str) -> LockInfo {
         self.runtime.block_on(self.operator.get(key)).expect("a response")
     }
