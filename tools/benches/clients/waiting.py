@@ -36,6 +36,7 @@ WORK = ["-work=2ms", "-pause=10ms"]
 LOADS = {
     "network": Load(WORK, 1000),
     "loopback": Load(WORK, 0),
+    "long-holds": Load(["-work=50ms", "-pause=10ms"], 1000),
     # Under this load, workers that share a locker of rueidislock can wait for ever.
     "no-work": Load(["-clients=16"], 0),
 }
