@@ -509,3 +509,41 @@ fn the_command_has_its_own_config_option() {
     let output = server.run(&["lock", "k", "echo", "--config", "missing.toml"]);
     assert_eq!(text(&output.stdout), "--config missing.toml\n", "{output:?}");
 }
+
+/// Goal: client options work before the subcommand too, and the arguments of a locked command stay its own.
+#[test]
+fn client_options_can_precede_the_subcommand() {
+    let server = ServerProcess::start();
+    let run = |words: &str| {
+        let words = words.replace("URL", &server.endpoint);
+        let mut command = ticketlock_command();
+        command.env("TICKETLOCK_ENDPOINT", "http://127.0.0.1:1");
+        command.args(words.split(' ')).output().expect("it runs")
+    };
+
+    for (words, expected) in [
+        ("--endpoint URL lock k -- echo --endpoint -- x", "--endpoint -- x\n"),
+        ("--owner ls --endpoint=URL lock held --detach", ""),
+        ("-o json --endpoint URL ls", r#""owner":"ls""#),
+        ("--endpoint URL pool set p --members a --reason test", ""),
+        ("--endpoint URL --output=json pool ls", r#""key":"p""#),
+    ] {
+        let output = run(words);
+        let is_expected = output.status.success() && text(&output.stdout).contains(expected);
+        assert!(is_expected, "{words}: {output:?}");
+    }
+
+    for (words, expected) in [
+        (
+            "--endpoint URL ls --endpoint=URL",
+            "both before and after the subcommand",
+        ),
+        ("--endpoint URL version", "unexpected argument '--endpoint'"),
+        ("--endpoint URL lcok k", "'lock'"),
+        ("--ttl 5s lock k -- true", "'lock --ttl' exists"),
+    ] {
+        let output = run(words);
+        let is_expected = output.status.code() == Some(64) && text(&output.stderr).contains(expected);
+        assert!(is_expected, "{words}: {output:?}");
+    }
+}

@@ -114,7 +114,8 @@ fn with_groups(command: Command) -> Command {
         list.push('\n');
     }
 
-    let further_help = "Run `ticketlock COMMAND -h` for a command's main options, or `--help` for all of them.";
+    let further_help = "Run `ticketlock COMMAND -h` for a command's main options, or `--help` for all of them.\n\
+        Client options such as --endpoint and --output can also come before the command.";
     let options = format!("{style}Options:{style:#}\n{{options}}\n\n{further_help}");
     command.help_template(format!(
         "{{about}}\n\n{EXAMPLE}\n\n{{usage-heading}} {{usage}}\n\n{list}{options}"

@@ -4,6 +4,7 @@ pub mod connection;
 pub mod help;
 pub mod job_id;
 pub mod key_completion;
+pub mod leading_options;
 mod limits;
 pub mod literal;
 pub mod local_time;

@@ -21,7 +21,7 @@ use ticketlock_input::{MONTHS, has_months, read_text, shown_path, without_secret
 
 use super::args::connection::client_files;
 use super::args::mix_ups::with_tip;
-use super::args::{Args, help, parse_overdue_after};
+use super::args::{Args, help, leading_options, parse_overdue_after};
 use super::invitation::{self, INVITATION_VARIABLE};
 pub use file::text_of;
 pub use image_store::{IMAGE_STORE, has_image_store, is_database};
@@ -68,6 +68,7 @@ impl Settings {
     /// Parses `arguments` together with the configuration files and the environment. Invalid values are collected in
     /// `problems` where a default can stand in for them. Other problems are returned as an error.
     pub fn read(arguments: Vec<OsString>) -> Result<(Args, Self), clap::Error> {
+        let arguments = leading_options::move_after_subcommand(arguments)?;
         let (args, mut settings) = Self::read_with(arguments.clone(), Defaults::BuiltIn)?;
         if settings.endpoints().is_none() {
             return Ok((args, settings));
