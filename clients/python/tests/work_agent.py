@@ -14,10 +14,15 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import ticketlock
 import ticketlock.aio
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/python"))
+
+from support.pauses import pause  # noqa: E402
 
 METHODS = {"run": "run", "many": "run_many", "lead": "lead", "with": "lock"}
 TIMES = {
@@ -60,7 +65,7 @@ def observe(event: ticketlock.Observation) -> object:
         case "throw", _:
             raise WorkError("a planned failure")
         case "block", "granted":
-            time.sleep(3)
+            pause(3)
         case "hang", _:
             return asyncio.Future() if sys.argv[1] == "asyncio" else Future()
     return None
