@@ -99,6 +99,28 @@ impl ActiveFreeze {
     }
 }
 
+/// The freezes that a shard should have, sorted by scope. The list is sorted once, so that every shard can compare it
+/// with its own in a single pass.
+#[derive(Debug)]
+pub struct FreezeList(Vec<ActiveFreeze>);
+
+impl FreezeList {
+    /// Sorts the freezes. If two have the same scope, the last one wins.
+    #[must_use]
+    pub fn new(mut freezes: Vec<ActiveFreeze>) -> Self {
+        freezes.sort_by(|one, other| one.freeze.scope.cmp(&other.freeze.scope));
+        // `dedup_by` keeps the first of equal neighbors.
+        freezes.reverse();
+        freezes.dedup_by(|one, other| one.freeze.scope == other.freeze.scope);
+        freezes.reverse();
+        Self(freezes)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ActiveFreeze> {
+        self.0.iter()
+    }
+}
+
 /// The record of a pool (M1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
+use ticketlock_core::control::{ActiveFreeze, Freeze, FreezeList, Notice, Scope};
 use ticketlock_core::output::KeyView;
 
 use super::DEFINITIONS_ASSURED;
@@ -189,13 +189,13 @@ impl Service {
     /// Returns the number of frozen waiters for each key that is blocked only by this scope's freeze.
     async fn queues_blocked_by(&self, scope: &Scope) -> Result<BTreeMap<Arc<str>, u64>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
-            let others = rules.freezes().map(|active| &active.freeze);
-            let others = Vec::from_iter(others.filter(|other| other.scope.overlaps(scope) && !other.belongs_to(scope)));
             let in_scope = rules.scan_contended().filter(|key| scope.contains(key.name()));
             let mut queues = Vec::new();
             for key in in_scope.take(COUNTED_KEYS_MAX) {
-                let stays_frozen = others.iter().any(|other| other.scope.contains(key.name()));
-                if rules.freeze_of(key.name()).is_some() && !stays_frozen && key.unpromoted_waiters() > 0 {
+                let stays_frozen = rules
+                    .freezes_of(key.name())
+                    .any(|other| !other.freeze.belongs_to(scope));
+                if key.is_frozen() && !stays_frozen && key.unpromoted_waiters() > 0 {
                     queues.push((Arc::clone(key.name()), key.unpromoted_waiters()));
                 }
             }
@@ -243,6 +243,7 @@ impl Service {
         let edited = self.shards.get(0).change_and_wait(|rules, now, steps| {
             let mut all = Vec::from_iter(rules.freezes().filter(|active| active.end > now).cloned());
             let result = edit(&mut all);
+            let all = FreezeList::new(all);
             rules.set_freezes(&all, now, steps);
             (all, result)
         });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, PoolChange, Scope};
+use ticketlock_core::control::{ActiveFreeze, Freeze, FreezeList, Notice, PoolChange, Scope};
 use ticketlock_core::job::Forget;
 use ticketlock_core::types::TicketId;
 
@@ -64,7 +64,7 @@ impl Control {
                 }
             }
 
-            shard.set_freezes(&freezes, now, step);
+            shard.set_freezes(&FreezeList::new(freezes), now, step);
             None
         });
 

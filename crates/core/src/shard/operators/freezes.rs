@@ -2,13 +2,14 @@
 //!
 //! Every shard has a copy of all freezes, because the keys under a prefix are spread across all shards.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use crate::cause::Cause;
-use crate::control::{ActiveFreeze, Scope};
+use crate::control::{ActiveFreeze, FreezeList, Scope};
 use crate::record::NumberedRecord;
+use crate::shard::state::freeze_index::StoredFreeze;
 use crate::shard::{Shard, Step};
 use crate::types::Time;
 
@@ -19,20 +20,19 @@ const COMPARED_SCOPES_MAX: usize = 8;
 impl Shard {
     /// Returns all freezes, sorted by scope.
     pub fn freezes(&self) -> impl ExactSizeIterator<Item = &ActiveFreeze> {
-        self.freezes.all.values().map(|stored| &stored.active)
+        self.freezes.iter()
     }
 
-    /// Returns the freeze that applies to `key`. If several apply, returns the one that expires last.
+    /// Returns the freezes that apply to `key`, narrowest scope first.
+    pub fn freezes_of(&self, key: &str) -> impl Iterator<Item = &ActiveFreeze> {
+        self.freezes.of_key(key)
+    }
+
+    /// Returns the freeze that applies to `key`. If several apply, returns the one that expires last, and in a tie the
+    /// narrowest.
     #[must_use]
     pub fn freeze_of(&self, key: &str) -> Option<&ActiveFreeze> {
-        // All scopes that contain the key sort between the outermost one and the key itself.
-        let outermost = self.freezes.outermost_of(key)?;
-        let nested = self.freezes.all.range(outermost..);
-        let before = nested.take_while(|(scope, _)| *scope.prefix <= *key);
-        let matching = before.filter(|(scope, _)| scope.contains(key));
-        matching
-            .map(|(_, stored)| &stored.active)
-            .max_by_key(|active| active.end)
+        self.freezes_of(key).min_by_key(|active| Reverse(active.end))
     }
 
     /// Returns `Cause::Frozen` if the key is frozen, for rejecting a request that cannot wait any longer.
@@ -41,28 +41,35 @@ impl Shard {
         Some(Arc::new(Cause::Frozen(Arc::clone(&active.freeze))))
     }
 
-    /// Replaces all freezes with `wanted`. If two have the same scope, the last one wins. Appends a step like
-    /// [`Shard::apply`].
-    pub fn set_freezes(&mut self, wanted: &[ActiveFreeze], now: Time, steps: &mut Step) {
+    /// Replaces all freezes with `wanted`. Appends a step like [`Shard::apply`].
+    pub fn set_freezes(&mut self, wanted: &FreezeList, now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
-            let mut added = BTreeMap::from_iter(wanted.iter().map(|active| (&active.freeze.scope, active)));
-            added.retain(|_, active| active.end > now);
+            let mut wanted = wanted.iter().filter(|active| active.end > now).peekable();
+            let mut added = Vec::new();
 
-            // An existing freeze that is also in `wanted` keeps its record. All other existing freezes are removed.
+            // Merge the two sorted lists. An existing freeze that is also in `wanted` keeps its record, and all others
+            // are removed. Every shard does this for each change, so an unchanged freeze must be cheap to skip.
             let mut changed = shard.remove_freezes(step, |present| {
-                let scope = &present.freeze.scope;
-                let stays = added.get(scope).is_some_and(|active| active.freeze == present.freeze);
-                if stays {
-                    added.remove(scope);
+                loop {
+                    if let Some(same) = wanted.next_if(|active| active.freeze == present.freeze) {
+                        // A recovered freeze has its own allocation, which would be compared by value every time.
+                        if !Arc::ptr_eq(&same.freeze, &present.freeze) {
+                            present.freeze = Arc::clone(&same.freeze);
+                        }
+                        return false;
+                    }
+                    match wanted.next_if(|active| active.freeze.scope < present.freeze.scope) {
+                        Some(new) => added.push(new),
+                        None => return true,
+                    }
                 }
-                !stays
             });
 
-            for (scope, active) in added {
+            for active in added.into_iter().chain(wanted).cloned() {
                 let number = shard.next_number(step);
                 step.put_record(NumberedRecord::Freeze(number, Arc::clone(&active.freeze)));
-                shard.freezes.insert(number, active.clone());
-                changed.push(scope.clone());
+                changed.push(active.freeze.scope.clone());
+                shard.freezes.insert(StoredFreeze { number, active });
             }
 
             shard.on_freezes_changed(&changed);
@@ -79,16 +86,11 @@ impl Shard {
 
     /// Deletes the freezes for which `is_over` returns true. Returns their scopes, which the caller must pass to
     /// `on_freezes_changed`.
-    fn remove_freezes(&mut self, step: &mut Step, mut is_over: impl FnMut(&ActiveFreeze) -> bool) -> Vec<Scope> {
+    fn remove_freezes(&mut self, step: &mut Step, is_over: impl FnMut(&mut ActiveFreeze) -> bool) -> Vec<Scope> {
         let mut scopes = Vec::new();
-        for (scope, stored) in &self.freezes.all {
-            if is_over(&stored.active) {
-                scopes.push(scope.clone());
-                step.delete_record(stored.number);
-            }
-        }
-        for scope in &scopes {
-            self.freezes.all.remove(scope);
+        for stored in self.freezes.remove_if(is_over) {
+            scopes.push(stored.scope().clone());
+            step.delete_record(stored.number);
         }
         scopes
     }
@@ -97,7 +99,6 @@ impl Shard {
         if changed.is_empty() {
             return;
         }
-        self.freezes.update_index();
         self.revisit_contended_keys(|name| {
             changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|scope| scope.contains(name))
         });

@@ -25,7 +25,7 @@ use crate::record::{
 };
 use crate::recovery::Recovery;
 use crate::shard::state::ack::Ack;
-use crate::shard::state::freeze_index::Freezes;
+use crate::shard::state::freeze_index::{Freezes, StoredFreeze};
 use crate::shard::state::hash_index::HashIndex;
 use crate::shard::state::run_memory::RunMemory;
 use crate::shard::state::skip_memory::SkipMemory;
@@ -301,6 +301,7 @@ impl Shard {
     /// Restores the runs, freezes, pools and other numbered records. They arrive in any order, so pools are added last,
     /// once the use of their members is known.
     fn recover_numbered(&mut self, records: Vec<NumberedRecord>, unix_time: Duration) {
+        let mut freezes = Vec::new();
         let mut pools = Vec::new();
         let mut runs = Vec::new();
         // For each key, the record number of each slot's latest release.
@@ -314,7 +315,7 @@ impl Shard {
                 NumberedRecord::Members(number, members) => self.add_further_members(number, members),
                 NumberedRecord::Freeze(number, freeze) => {
                     let active = ActiveFreeze::new(freeze, unix_time, self.now);
-                    self.freezes.insert(number, active);
+                    freezes.push(StoredFreeze { number, active });
                 }
                 NumberedRecord::Pool(number, pool) => pools.push((number, pool)),
                 NumberedRecord::Release(number, release) => {
@@ -325,7 +326,7 @@ impl Shard {
         }
 
         self.runs.restore(runs, unix_time.as_secs());
-        self.freezes.update_index();
+        self.freezes = Freezes::new(freezes);
         for (number, pool) in pools {
             let releases = releases.remove(&pool.key).unwrap_or_default();
             self.add_pool(number, pool, releases);
