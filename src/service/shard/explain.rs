@@ -61,7 +61,7 @@ pub(in crate::service) async fn explain(
     let mut reads = Reads::default();
     let contended = contended_keys(shards, &mut reads, is_visible).await?;
     let first = reads.read(shards.for_key(key), |rules, _| match rules.scan_key(key) {
-        Some(found) => KeyTickets::read(rules, &shards.context.config, found, TICKETS_MAX, |_| true),
+        Some(found) => KeyTickets::read(&shards.context.config, found, TICKETS_MAX, |_| true),
         None => KeyTickets::unused(key),
     });
     let first = first.await?;
@@ -102,7 +102,7 @@ async fn contended_keys(
             let read = reads.read(shard, |rules, _| {
                 let (keys, next_cursor) = rules.scan_contended_from(cursor, KEYS_AT_ONCE);
                 let visible = keys.into_iter().filter(|key| is_visible(key.name()));
-                let read_key = |key| KeyTickets::read(rules, &shards.context.config, key, TICKETS_MAX, |_| true);
+                let read_key = |key| KeyTickets::read(&shards.context.config, key, TICKETS_MAX, |_| true);
                 (Vec::from_iter(visible.map(read_key)), next_cursor)
             });
             let (found, next_cursor) = read.await?;
@@ -148,7 +148,7 @@ pub(in crate::service) fn oldest_deadlock(shards: &Shards, now: Time) -> Duratio
 fn blocked_keys(shards: &Shards, rules: &Rules, now: Time) -> Vec<KeyTickets> {
     let mut keys = Vec::new();
     for key in rules.scan_contended().take(DEADLOCK_KEYS_MAX / shards.iter().len()) {
-        let tickets = KeyTickets::read(rules, &shards.context.config, key, DEADLOCK_TICKETS_MAX, |waiter| {
+        let tickets = KeyTickets::read(&shards.context.config, key, DEADLOCK_TICKETS_MAX, |waiter| {
             now.since(waiter.requested_at()) >= DEADLOCK_WAIT_MIN
         });
         // Skip keys whose waiters may not depend on one particular holder. Cycles through such keys are normal in a

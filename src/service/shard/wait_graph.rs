@@ -5,11 +5,10 @@
 //! the holder does not report enclosing locks, a matching owner name links them as a *guess*. The `deadlock` module has
 //! a separate search, because it rejects requests, and only for owners that opted in.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::Shard as Rules;
 use ticketlock_core::options::EnclosingLocks;
 use ticketlock_core::shard::scan::{KeyRef, TicketRef};
 use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
@@ -72,7 +71,6 @@ impl KeyTickets {
     /// includes nested requests from further back in the queue, because on a busy key, the request that causes a
     /// deadlock starts at the tail.
     pub(super) fn read(
-        rules: &Rules,
         config: &ServerConfig,
         key: KeyRef<'_>,
         tickets_max: usize,
@@ -94,7 +92,7 @@ impl KeyTickets {
             enclosing: waiter.enclosing().cloned(),
         });
 
-        let is_frozen = rules.freeze_of(key.name()).is_some();
+        let is_frozen = key.is_frozen();
         let has_other_way_to_unblock = match key.holders().next().map(|(spec, _)| spec.mode) {
             None | Some(Mode::Exclusive) => false,
             Some(Mode::Shared) => is_frozen,
@@ -129,10 +127,19 @@ impl KeyTickets {
     }
 }
 
-/// An edge in the graph: a waiting request for `key`, attributed to the holder of another key.
+/// A key in the graph.
+#[derive(Clone, Copy)]
+struct Node<'a> {
+    key: &'a KeyTickets,
+    /// The key's index in the graph's `keys`. A search follows up to `WAITS_MAX` edges per holder, which is too many to
+    /// compare keys by name.
+    index: usize,
+}
+
+/// An edge in the graph: a waiting request for the key of `node`, attributed to the holder of another key.
 #[derive(Clone, Copy)]
 struct Wait<'a> {
-    key: &'a KeyTickets,
+    node: Node<'a>,
     waiter: &'a Waiter,
     is_guess: bool,
 }
@@ -140,7 +147,7 @@ struct Wait<'a> {
 impl Wait<'_> {
     /// Returns when the request started waiting for the key's current holder.
     fn since(&self) -> Time {
-        self.waiter.requested_at.max(self.key.held_since)
+        self.waiter.requested_at.max(self.node.key.held_since)
     }
 }
 
@@ -168,7 +175,7 @@ impl Cycle {
     /// Builds a cycle from its edges, which must be in order.
     fn of(waits: &[Wait<'_>], evidence: Evidence) -> Self {
         Self {
-            keys: waits.iter().map(|wait| Arc::clone(&wait.key.key)).collect(),
+            keys: waits.iter().map(|wait| Arc::clone(&wait.node.key.key)).collect(),
             is_guess: evidence != Evidence::Certain,
             since: waits.iter().map(Wait::since).max().unwrap_or_default(),
         }
@@ -181,21 +188,68 @@ enum Evidence {
     Certain,
     /// Waits that have lasted at least [`DEADLOCK_WAIT_MIN`] as of this time, including guesses.
     LongLived(Time),
+    /// All waits. Such a search only finds the reachable keys, and records no cycles.
     Any,
 }
 
+/// A key, and how a search got there.
+#[derive(Clone, Copy)]
+struct Arrival<'a> {
+    node: Node<'a>,
+    /// The wait that leads to the key. `None` for the first key.
+    wait: Option<Wait<'a>>,
+    depth: usize,
+}
+
+/// How far a search has got with a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Unseen,
+    /// The key is on the current path, at this depth.
+    OnPath(usize),
+    /// The search has followed all waits of the key's holders.
+    Done,
+}
+
 /// The state shared by searches that start from different keys.
-#[derive(Default)]
 struct Search<'a> {
-    seen: BTreeSet<Arc<str>>,
-    /// The key of each entry in `visits`.
-    reached: Vec<&'a KeyTickets>,
-    visits: Vec<Visit>,
+    /// One entry per node index.
+    progress: Vec<Progress>,
+    reached: Vec<Arrival<'a>>,
     cycles: Vec<Cycle>,
+}
+
+impl<'a> Search<'a> {
+    fn new(graph: &WaitGraph<'a>) -> Self {
+        Self {
+            progress: vec![Progress::Unseen; graph.keys.len()],
+            reached: Vec::new(),
+            cycles: Vec::new(),
+        }
+    }
+
+    fn progress_of(&self, node: Node<'_>) -> Progress {
+        self.progress.get(node.index).copied().unwrap_or(Progress::Unseen)
+    }
+
+    fn set_progress(&mut self, node: Node<'_>, progress: Progress) {
+        if let Some(entry) = self.progress.get_mut(node.index) {
+            *entry = progress;
+        }
+    }
+
+    /// Shortens `path` to `depth` keys. The search is done with the others.
+    fn backtrack(&mut self, path: &mut Vec<Arrival<'a>>, depth: usize) {
+        for left in path.drain(depth..) {
+            self.set_progress(left.node, Progress::Done);
+        }
+    }
 }
 
 pub(super) struct WaitGraph<'a> {
     keys: &'a [KeyTickets],
+    /// The index of each name in `keys`.
+    indexes: HashMap<&'a str, usize>,
     by_enclosing_key: BTreeMap<&'a str, Vec<Wait<'a>>>,
     by_owner: BTreeMap<&'a str, Vec<Wait<'a>>>,
 }
@@ -204,13 +258,15 @@ impl<'a> WaitGraph<'a> {
     pub(super) fn new(keys: &'a [KeyTickets]) -> Self {
         let mut graph = Self {
             keys,
+            indexes: keys.iter().map(|key| &*key.key).zip(0..).collect(),
             by_enclosing_key: BTreeMap::new(),
             by_owner: BTreeMap::new(),
         };
         for key in keys {
+            let node = graph.node_of(key);
             let holders = BTreeSet::from_iter(key.holders.iter().map(|holder| &holder.owner));
             for waiter in &key.waiters {
-                let wait = |is_guess| Wait { key, waiter, is_guess };
+                let wait = |is_guess| Wait { node, waiter, is_guess };
                 for outer in waiter.enclosing.iter().flat_map(|enclosing| &enclosing.keys) {
                     add_wait(graph.by_enclosing_key.entry(outer).or_default(), wait(false));
                 }
@@ -224,11 +280,24 @@ impl<'a> WaitGraph<'a> {
         graph
     }
 
+    /// Returns the node of a key. The first key of a search need not be in the graph. Its index is then out of range,
+    /// which is harmless because no wait leads back to it.
+    fn node_of(&self, key: &'a KeyTickets) -> Node<'a> {
+        let index = self.indexes.get(&*key.key).copied().unwrap_or(usize::MAX);
+        Node { key, index }
+    }
+
     /// Returns `first` and the keys that its holders are waiting for, transitively, in depth-first order.
     pub(super) fn chain_from(&self, first: &'a KeyTickets) -> Vec<Visit> {
-        let mut search = Search::default();
-        self.search(first, Evidence::Any, &mut search);
-        search.visits
+        let mut search = Search::new(self);
+        self.search(self.node_of(first), Evidence::Any, &mut search);
+        let visits = search.reached.into_iter().map(|Arrival { node, wait, depth }| Visit {
+            key: Arc::clone(&node.key.key),
+            waiter: wait.map(|wait| (Arc::clone(&wait.waiter.owner), wait.waiter.ticket)),
+            depth,
+            is_guess: wait.is_some_and(|wait| wait.is_guess),
+        });
+        visits.collect()
     }
 
     /// Returns the certain cycles, followed by the guessed ones that have lasted at least `DEADLOCK_WAIT_MIN`. No key
@@ -239,17 +308,17 @@ impl<'a> WaitGraph<'a> {
 
     /// Like [`cycles`](Self::cycles), but returns only the cycles reachable from `first_keys`.
     pub(super) fn cycles_from(&self, first_keys: &'a [KeyTickets], now: Time) -> Vec<Cycle> {
-        let mut possible = Search::default();
+        let mut possible = Search::new(self);
         for first in first_keys {
-            self.search(first, Evidence::Any, &mut possible);
+            self.search(self.node_of(first), Evidence::Any, &mut possible);
         }
 
         // Search again from every reachable key: a cycle counts even if only a guessed or recent wait leads to it.
-        let mut certain = Search::default();
-        let mut long_lived = Search::default();
+        let mut certain = Search::new(self);
+        let mut long_lived = Search::new(self);
         for first in possible.reached {
-            self.search(first, Evidence::Certain, &mut certain);
-            self.search(first, Evidence::LongLived(now), &mut long_lived);
+            self.search(first.node, Evidence::Certain, &mut certain);
+            self.search(first.node, Evidence::LongLived(now), &mut long_lived);
         }
 
         let mut cycles = Vec::new();
@@ -264,53 +333,59 @@ impl<'a> WaitGraph<'a> {
     }
 
     /// Runs a depth-first search from `first`, following each key to the keys that its holders are waiting for.
-    fn search(&self, first: &'a KeyTickets, evidence: Evidence, search: &mut Search<'a>) {
-        // The keys from `first` to the current one, each with the wait that leads to it.
-        let mut path: Vec<(&'a KeyTickets, Option<Wait<'a>>)> = Vec::new();
-        let mut to_visit: Vec<(&'a KeyTickets, Option<Wait<'a>>, usize)> = vec![(first, None, 0)];
-        while let Some((next, wait, depth)) = to_visit.pop() {
-            path.truncate(depth);
-            if let Some(start) = path.iter().position(|(earlier, _)| earlier.key == next.key) {
-                let following = path.iter().skip(start + 1).filter_map(|(_, leading)| *leading);
-                let waits = Vec::from_iter(wait.into_iter().chain(following));
-                if waits.len() > 1 {
+    fn search(&self, first: Node<'a>, evidence: Evidence, search: &mut Search<'a>) {
+        // The keys from `first` to the current one.
+        let mut path: Vec<Arrival<'a>> = Vec::new();
+        let mut to_visit = vec![Arrival {
+            node: first,
+            wait: None,
+            depth: 0,
+        }];
+        while let Some(next) = to_visit.pop() {
+            search.backtrack(&mut path, next.depth);
+            match search.progress_of(next.node) {
+                Progress::OnPath(start) if evidence != Evidence::Any && start + 1 < path.len() => {
+                    let following = path.iter().skip(start + 1).filter_map(|step| step.wait);
+                    let waits = Vec::from_iter(next.wait.into_iter().chain(following));
                     search.cycles.push(Cycle::of(&waits, evidence));
                 }
-                continue;
-            }
+                Progress::Unseen if next.depth < DEPTH_MAX => {
+                    search.set_progress(next.node, Progress::OnPath(next.depth));
+                    search.reached.push(next);
+                    path.push(next);
 
-            if depth >= DEPTH_MAX || !search.seen.insert(Arc::clone(&next.key)) {
-                continue;
-            }
-            path.push((next, wait));
-            search.reached.push(next);
-            search.visits.push(Visit {
-                key: Arc::clone(&next.key),
-                waiter: wait.map(|wait| (Arc::clone(&wait.waiter.owner), wait.waiter.ticket)),
-                depth,
-                is_guess: wait.is_some_and(|wait| wait.is_guess),
-            });
-
-            for wait in self.waits_of_holders(next, evidence) {
-                to_visit.push((wait.key, Some(wait), depth + 1));
+                    for wait in self.waits_of_holders(next.node.key, evidence, search) {
+                        to_visit.push(Arrival {
+                            node: wait.node,
+                            wait: Some(wait),
+                            depth: next.depth + 1,
+                        });
+                    }
+                }
+                _ => {}
             }
         }
+        search.backtrack(&mut path, 0);
     }
 
-    /// Returns the waiting requests attributed to the holders of `key`. The certain ones come last, so that the search
-    /// pops them off its stack first.
-    fn waits_of_holders(&self, key: &KeyTickets, evidence: Evidence) -> Vec<Wait<'a>> {
+    /// Returns the waiting requests attributed to the holders of `key`, except those for keys that `search` is done
+    /// with. The certain ones come last, so that the search pops them off its stack first.
+    fn waits_of_holders(&self, key: &KeyTickets, evidence: Evidence, search: &Search<'a>) -> Vec<Wait<'a>> {
+        let is_open = |wait: &&Wait<'_>| search.progress_of(wait.node) != Progress::Done;
         let mut waits: Vec<Wait<'a>> = Vec::new();
         if evidence != Evidence::Certain {
             for holder in &key.holders {
-                let of_owner = self.by_owner.get(&*holder.owner).into_iter().flatten();
+                let Some(of_owner) = self.by_owner.get(&*holder.owner) else {
+                    continue;
+                };
                 let may_be_inner =
                     |wait: &&Wait<'_>| !wait.waiter.names_all_enclosing() || !holder.is_named_by_inner_requests;
-                waits.extend(of_owner.filter(may_be_inner));
+                waits.extend(of_owner.iter().filter(is_open).filter(may_be_inner));
             }
         }
         if !key.holders.is_empty() && (evidence != Evidence::Certain || !key.has_other_way_to_unblock) {
-            waits.extend(self.by_enclosing_key.get(&*key.key).into_iter().flatten());
+            let nested = self.by_enclosing_key.get(&*key.key).into_iter().flatten();
+            waits.extend(nested.filter(is_open));
         }
         if let Evidence::LongLived(now) = evidence {
             waits.retain(|wait| now.since(wait.since()) >= DEADLOCK_WAIT_MIN);
@@ -323,7 +398,7 @@ impl<'a> WaitGraph<'a> {
 /// `names_all_enclosing` result.
 fn add_wait<'a>(waits: &mut Vec<Wait<'a>>, wait: Wait<'a>) {
     let is_redundant = waits.last().is_some_and(|last| {
-        last.key.key == wait.key.key && last.waiter.names_all_enclosing() == wait.waiter.names_all_enclosing()
+        last.node.index == wait.node.index && last.waiter.names_all_enclosing() == wait.waiter.names_all_enclosing()
     });
     if waits.len() < WAITS_MAX && !is_redundant {
         waits.push(wait);
