@@ -148,7 +148,12 @@ impl Service {
         let work = found.iter().map(|of_shard| of_shard.searched / 16).sum();
         self.pace_reads(work).await;
 
-        let records = found.into_iter().flat_map(|of_shard| of_shard.records);
+        // Each shard has returned enough records for a whole page. Drop the surplus before converting them to events.
+        let mut records = Vec::from_iter(found.into_iter().flat_map(|of_shard| of_shard.records));
+        if let Some(oldest) = position_of_nth_latest(&records, filter.limit) {
+            records.retain(|record| record.position() >= oldest || recent_tickets.contains(&record.ticket()));
+        }
+
         let mut events = self.merge(recent, records);
         events.retain(|event| event.is_failure() || !filter.only_failures);
         let has_more = events.len() > filter.limit;
@@ -162,7 +167,7 @@ impl Service {
 
     /// Merges the store's recently finished tickets (newest first) with the job records. A job that is in both appears
     /// only once.
-    fn merge(&self, recent: Vec<PastTicket>, records: impl Iterator<Item = Recorded>) -> Vec<HistoryEvent> {
+    fn merge(&self, recent: Vec<PastTicket>, records: Vec<Recorded>) -> Vec<HistoryEvent> {
         let mut events = Vec::new();
         let mut by_ticket = BTreeMap::new();
         for recorded in records {
@@ -300,6 +305,16 @@ fn move_latest_to_front<T>(items: &mut [T], count: usize, position: impl Fn(&T) 
     if items.len() > count {
         items.select_nth_unstable_by_key(count, |item| Reverse(position(item)));
     }
+}
+
+/// Returns the position of the record that has `index` later ones, or `None` if there are too few.
+fn position_of_nth_latest(records: &[Recorded], index: usize) -> Option<Position> {
+    if index >= records.len() {
+        return None;
+    }
+    let mut positions = Vec::from_iter(records.iter().map(Recorded::position));
+    let (_, nth, _) = positions.select_nth_unstable_by_key(index, |position| Reverse(*position));
+    Some(*nth)
 }
 
 /// The runs and skips that were found in one shard.

@@ -101,6 +101,33 @@ async fn the_latest_event_of_a_prefix_has_its_run() {
     }
 }
 
+/// Goal: with runs in many shards, a short history is the start of the full one, and says that there is more.
+#[tokio::test]
+async fn a_limit_keeps_the_latest_runs_of_all_shards() {
+    const RUNS: u32 = 24;
+
+    let site = Site::start("shards = 4");
+    for number in 0..RUNS {
+        site.run(recorded(&format!("jobs/{}", number % 8), "ann"), Success)
+            .await;
+    }
+    let latest = |limit| {
+        site.history("", move |it| {
+            it.prefix = "jobs/".into();
+            it.limit = limit;
+            it.only_runs = true;
+        })
+    };
+
+    let all = latest(RUNS).await.events;
+    assert_eq!(all.len(), RUNS as usize);
+    for limit in 1..=RUNS {
+        let page = latest(limit).await;
+        assert_eq!(page.events, all[..limit as usize]);
+        assert_eq!(page.has_more, limit < RUNS);
+    }
+}
+
 /// Goal: a stopped leader is no failure, also when its run has been pushed out. A job with `once` cannot be stopped.
 #[tokio::test]
 async fn stopped_runs_are_no_failures() {
