@@ -14,7 +14,7 @@ use crate::cli::args;
 use crate::cli::client::host_name;
 use crate::cli::output::jobs::StalledJob;
 use crate::cli::output::{
-    describe_freeze, describe_obstacle, describe_promotion, or_another_client, print_message, printable,
+    describe_freeze, describe_obstacle, describe_promotion, or_another_client, pair, print_message, printable,
     short_duration, status_line,
 };
 use crate::cli::supervisor::processes::is_ancestor;
@@ -318,11 +318,11 @@ pub fn describe_blockers(holders: &[Holder]) -> String {
         .metadata
         .iter()
         .filter(|(name, value)| !is_shown_already(name, value));
-    let entries = Vec::from_iter(remaining.map(|(name, value)| format!("{}={}", printable(name), printable(value))));
+    let entries = Vec::from_iter(remaining.map(|(name, value)| pair(name, value)));
     if entries.is_empty() {
         return text;
     }
-    format!("{text}; {}", entries.join(", "))
+    format!("{text}; {}", entries.join(" "))
 }
 
 /// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".
