@@ -60,9 +60,9 @@ type ticket struct {
 	// Set while the request is managed by a chain (see chain.go).
 	inChain *chainedRequest
 
-	phase phase
 	// The ID of the lock call on the current stream. It is 0 if there is none, or after the call's last event.
 	callID uint64
+	phase  phase
 	// The request has been sent, so a server may have a ticket for it.
 	mayExist bool
 	// A server has answered the request at least once.
@@ -98,9 +98,9 @@ type ticket struct {
 	limit           limit
 	// Why the callback was stopped, which the unlock tells the server: MAX_HOLD, REVOKED or empty.
 	stopReason string
-	// The lock was first requested for a callback, so it can have a margin (see margins.go).
-	isForWork  bool
 	lastChance lastChance
+	// The lock was first requested for a callback, so it can have a margin (see margins.go).
+	isForWork bool
 	// onStream is set if the lock was granted on the current stream. Only heartbeats in messages numbered above grantedAsOf renew it.
 	onStream    bool
 	grantedAsOf uint64
