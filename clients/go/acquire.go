@@ -185,8 +185,7 @@ func (h *hold) reenter(request *lockRequest) (*Lock, error) {
 
 func (h *hold) enter(request *lockRequest, innermost *hold) *Lock {
 	options := &request.options
-	l := &Lock{hold: h, run: request.run, onContended: options.OnContended, onReleaseRequested: options.OnReleaseRequested}
-	l.ctx, l.cancel = context.WithCancel(context.WithValue(context.Background(), holdKey{}, innermost))
+	l := &Lock{hold: h, innermost: innermost, run: request.run, onContended: options.OnContended, onReleaseRequested: options.OnReleaseRequested}
 	h.entries = append(h.entries, l)
 	h.unreleased++
 	return l

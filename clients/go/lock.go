@@ -19,10 +19,10 @@ type Lock struct {
 	token              uint64
 	slot               uint32
 	members            []string
-	ctx                context.Context
-	cancel             context.CancelFunc
 	onContended        func(uint64)
 	onReleaseRequested func(ReleaseRequest)
+	// The head of the list of holds that the lock's context carries (see nesting.go).
+	innermost *hold
 	// The run that releases this lock after its callback, and that callback's context. Both are nil if the caller unlocks the lock itself.
 	run     *run
 	workCtx context.Context
@@ -30,6 +30,9 @@ type Lock struct {
 	// The client's mutex protects the following fields. stopped is set when the unlock starts, and ended when its result arrives. A loss
 	// sets both.
 	stopped, ended bool
+	// Both are nil until ownContext is called.
+	ctx    context.Context
+	cancel context.CancelFunc
 	// Whether the lock's unlock was called, even if the lock had already ended by then.
 	isReleased bool
 	err        error
@@ -72,6 +75,19 @@ func (l *Lock) Members() []string { return append([]string(nil), l.members...) }
 func (l *Lock) Context() context.Context {
 	if l.workCtx != nil {
 		return l.workCtx
+	}
+	return l.ownContext()
+}
+
+// ownContext returns a context that is cancelled when this Lock stops. It is created on first use, because most locks never need it.
+func (l *Lock) ownContext() context.Context {
+	l.hold.client.mu.Lock()
+	defer l.hold.client.mu.Unlock()
+	if l.ctx == nil {
+		l.ctx, l.cancel = context.WithCancel(context.WithValue(context.Background(), holdKey{}, l.innermost))
+		if l.stopped {
+			l.cancel()
+		}
 	}
 	return l.ctx
 }
@@ -116,7 +132,7 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 	pending := h.connection.session.extend(&h.ticket, ttl, func(_ any, err error) { results <- result{err: err} })
 	h.connection.wake()
 	h.client.mu.Unlock()
-	err := h.client.await(ctx, pending, results, l.ctx.Done()).err
+	err := h.client.await(ctx, pending, results, l.ownContext().Done()).err
 	if loss := l.checkHeld(); loss != nil {
 		return loss
 	}
@@ -265,7 +281,9 @@ func (l *Lock) leave(outcome *pb.Outcome) {
 
 func (l *Lock) stop() {
 	l.stopped = true
-	l.cancel()
+	if l.cancel != nil {
+		l.cancel()
+	}
 	// Only a granted lock cancels its run. A request that failed before its grant may still be retried on another connection.
 	if l.run != nil && l.token != 0 {
 		l.run.cancel()

@@ -159,7 +159,7 @@ func (r *run) takeNext(keys []string, request *lockRequest) error {
 
 func (r *run) addLock(lock *Lock, request *lockRequest) {
 	r.locks = append(r.locks, lock)
-	request.outer = innermostIn(lock.ctx)
+	request.outer = skipEnded(lock.innermost)
 }
 
 // findLostReentry returns the error of a lost lock that the request would re-enter, or nil.

@@ -220,7 +220,7 @@ func TestWorkLogsWhyANestedCallIsRejected(t *testing.T) {
 					cancel()
 				}
 				must(other.UnlockToken(background, "outer", outer.FencingToken()))
-				receive(outer.ctx.Done())
+				receive(outer.ownContext().Done())
 				receive(ctx.Done())
 				check(t, client.WithLock(ctx, key, LockOptions{}, succeed) == context.Canceled, true)
 				return nil
