@@ -141,5 +141,5 @@ pub mod telemetry {
 }
 
 pub mod text {
-    pub use crate::text::{printable, printable_json, shown_key};
+    pub use crate::text::{printable, printable_json, quoted_name, shown_key};
 }

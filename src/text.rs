@@ -1,43 +1,14 @@
 //! Makes text from other users safe to print and to log.
 
+mod names;
+
+pub(crate) use names::{lookalike_pattern, suspicious_pattern};
+pub use names::{quoted_name, shown_key};
+
 /// Replaces characters that could control the reader's terminal, or change how the text around them looks.
 #[must_use]
 pub fn printable(text: &str) -> String {
     replace_unless(text, is_printable)
-}
-
-/// Returns a key as it is, or in quotes and with escapes if it could be taken for another one.
-#[must_use]
-pub fn shown_key(key: &str) -> String {
-    if is_ambiguous(key) {
-        format!("\"{}\"", key.escape_default())
-    } else {
-        key.to_owned()
-    }
-}
-
-/// Returns true if a reader could confuse this key with another one.
-fn is_ambiguous(key: &str) -> bool {
-    // The key is empty, or has a space at its start or its end, or two in a row.
-    let has_unclear_spaces = key.split(' ').any(str::is_empty);
-    let mut words = key.split(|letter: char| !letter.is_alphabetic());
-    has_unclear_spaces
-        || key.starts_with('"')
-        || key.contains(is_hard_to_see)
-        || !unicode_normalization::is_nfkc(key)
-        || words.any(mixes_alphabets)
-}
-
-/// Returns true for characters that are not printable, and for joiners, variation selectors, and dashes that look like
-/// a hyphen.
-fn is_hard_to_see(letter: char) -> bool {
-    !is_printable(letter) || matches!(letter, '\u{200c}'..='\u{2015}' | '\u{fe00}'..='\u{fe0f}')
-}
-
-/// Returns true if a word has both ASCII letters and Greek or Cyrillic ones, many of which look the same.
-fn mixes_alphabets(word: &str) -> bool {
-    let is_greek_or_cyrillic = |letter| ('\u{370}'..='\u{52f}').contains(&letter);
-    word.contains(is_greek_or_cyrillic) && word.contains(|letter: char| letter.is_ascii())
 }
 
 /// Escapes the characters that [`printable`] replaces in a line of JSON. Its strings keep their content.
@@ -74,7 +45,6 @@ fn is_printable(letter: char) -> bool {
         letter,
         '\u{ad}'
             | '\u{61c}'
-            | '\u{180e}'
             | '\u{200b}'
             | '\u{200e}'..='\u{200f}'
             | '\u{2028}'..='\u{202e}'

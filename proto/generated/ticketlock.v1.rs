@@ -4473,7 +4473,8 @@ pub struct GetOverviewResponse {
     /// False if the prefix has too many keys to count, so the totals are partial.
     #[prost(bool, tag = "4")]
     pub are_totals_exact: bool,
-    /// False if there are too many keys to scan, so `longest_holds` and `longest_waits` cover only a subset.
+    /// False if there are too many keys to scan, so `longest_holds` and `longest_waits` cover only a subset. Also false if
+    /// the lists were shortened to fit the response.
     #[prost(bool, tag = "5")]
     pub are_lists_exact: bool,
     /// Keys that are held much longer than usual.
@@ -5344,8 +5345,8 @@ pub struct BrowseLocksRequest {
     /// Filters by key prefix. Empty matches all keys.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// A substring to find in the key, or in the owner or `host` metadata of its first 1,000 tickets. Empty matches all
-    /// keys.
+    /// A substring to find in the key, or in the owner or `host` metadata of its first 1,000 tickets. Case and Unicode
+    /// normalization are ignored. Empty matches all keys.
     #[prost(string, tag = "2")]
     pub search: ::prost::alloc::string::String,
     /// Selects the keys that a client holds or waits for, by its complete owner name or `host` metadata. Only the first 1,000
@@ -5389,6 +5390,12 @@ pub struct BrowseLocksResponse {
     /// Up to 20 keys of pools that contain `search`, shortest first. Set only on the first page of a search.
     #[prost(string, repeated, tag = "7")]
     pub pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of matching keys with job runs, including those omitted from `jobs`.
+    #[prost(uint32, tag = "8")]
+    pub jobs_total: u32,
+    /// The number of matching pools, including those omitted from `pools`.
+    #[prost(uint32, tag = "9")]
+    pub pools_total: u32,
 }
 /// One row of a `BrowseLocks` result.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -9,6 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::{AccessRules, Action, Allowed, EVERYBODY, Rule, file, hash};
 use crate::config::toml_text::{with_lines, without_spans};
 use crate::system::clock::{rfc3339, unix_seconds};
+use crate::text::quoted_name;
 
 /// The marker that follows the header of each rule that `invite` writes. It is a TOML comment, because servers reject
 /// unknown fields. Existing access files contain this text, so do not reword it.
@@ -306,6 +307,6 @@ fn describe(prefix: &str, permissions: &[Allowed]) -> String {
     let names = names(permissions).join(", ");
     match prefix {
         "" => format!("all keys: {names}"),
-        _ => format!("keys that start with {prefix:?}: {names}"),
+        _ => format!("keys that start with {}: {names}", quoted_name(prefix)),
     }
 }

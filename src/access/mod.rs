@@ -23,6 +23,7 @@ use serde::Deserialize;
 use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::watched_files::WatchedFiles;
+use crate::text::quoted_name;
 use expiry::{Token, TokenExpiry};
 
 /// The identity of clients without a token.
@@ -327,7 +328,7 @@ impl Identified {
         };
         let mut text = match prefix {
             "" => format!("identity {:?} may not {name} all keys", self.identity),
-            _ => format!("identity {:?} may not {name} {prefix:?}", self.identity),
+            _ => format!("identity {:?} may not {name} {}", self.identity, quoted_name(prefix)),
         };
 
         for (index, start) in allowed.iter().enumerate() {

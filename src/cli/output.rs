@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
 use serde_json::Value;
-pub use ticketlock::internals::text::{printable, printable_json, shown_key};
+pub use ticketlock::internals::text::{printable, printable_json, quoted_name, shown_key};
 use ticketlock_client::{Availability, Freeze, FreezeScope, Mode, PartitionScope, Promotion};
 use unicode_width::UnicodeWidthStr as _;
 
@@ -301,7 +301,7 @@ pub fn members_pair(members: &[String]) -> String {
 /// Formats `name=value`. Quotes either part if it could be misread as additional pairs.
 pub fn pair(name: &str, value: &str) -> String {
     let is_ambiguous = |text: &str| text.is_empty() || text.contains(char::is_whitespace) || text.contains('"');
-    let quoted = |text: &str| format!("{:?}", printable(text));
+    let quoted = |text: &str| quoted_name(&printable(text));
     let name = if is_ambiguous(name) || name.contains('=') {
         quoted(name)
     } else {

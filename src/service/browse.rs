@@ -2,6 +2,7 @@
 //! *folder* is a row that groups the keys with the same next `/`-separated segment.
 
 mod jobs;
+mod search;
 
 use std::collections::VecDeque;
 
@@ -9,6 +10,7 @@ use ticketlock_core::Shard as Rules;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
+pub(crate) use self::search::Search;
 use super::Service;
 use super::prefix_set::PrefixSet;
 use super::shard::{self, ScanStep};
@@ -36,8 +38,8 @@ pub(crate) struct BrowseQuery<'a> {
     pub prefix: &'a str,
     /// The keys to include, all of which start with `prefix`.
     pub selected: &'a PrefixSet,
-    /// A substring to find in the key, or in a ticket's owner or host. An empty string matches everything.
-    pub search: &'a str,
+    /// What to find in the key, or in a ticket's owner or host.
+    pub search: &'a Search,
     /// The exact owner or host of one of the key's tickets. An empty string matches everything.
     pub client: &'a str,
     pub order: Order,
@@ -187,7 +189,7 @@ impl BrowseQuery<'_> {
     /// Returns true if a key matches the `search` and `client` filters. Adds the number of tickets checked to
     /// `compared`.
     fn matches(&self, key: KeyRef<'_>, compared: &mut usize) -> bool {
-        let is_key_found = !self.has_filter() || key.name().contains(self.search);
+        let is_key_found = self.search.is_in(key.name());
         if is_key_found && self.client.is_empty() {
             return true;
         }
@@ -195,7 +197,7 @@ impl BrowseQuery<'_> {
             *compared += 1;
             let names = [Some(&*spec.owner), host_of(spec)];
             let is_client = self.client.is_empty() || names.contains(&Some(self.client));
-            if is_client && (is_key_found || names.iter().flatten().any(|name| name.contains(self.search))) {
+            if is_client && (is_key_found || names.iter().flatten().any(|name| self.search.is_in(name))) {
                 return true;
             }
         }

@@ -9,6 +9,7 @@ use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
 
 use super::reason::ErrorReason;
 use crate::store::StoreError;
+use crate::text::quoted_name;
 
 /// Why a call has failed. Its text is the message for users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,14 +118,15 @@ impl ApiError {
     /// Creates the error for a key whose prefix belongs to another partition, which has servers at these addresses.
     pub fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
         let endpoints = addresses.join(",");
+        let key = quoted_name(key);
         let message = match endpoints.as_str() {
             "" => {
                 format!(
-                    "{key:?} belongs to partition {partition}, but no server has partition={partition} in its \
+                    "{key} belongs to partition {partition}, but no server has partition={partition} in its \
                      --store URL"
                 )
             }
-            _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
+            _ => format!("{key} belongs to partition {partition}; use its servers: {endpoints}"),
         };
         Self::new(ErrorReason::WrongPartition, message)
             .with("partition", partition)

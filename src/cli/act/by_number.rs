@@ -223,24 +223,37 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
-/// Asks all holders of a key to release it.
+/// Asks all holders of a key to release it, or only the one with `--token`.
 pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
     standby::mention(&args.connection.server, &client).await;
     let by = client.owner().to_owned();
     let info = client.get(&args.key).await?;
-    let is_truncated = (info.holders.len() as u64) < info.holders_total;
+    let tokens = match args.token {
+        Some(token) => vec![token],
+        None => info.holders.iter().map(|holder| holder.fencing_token).collect(),
+    };
+    let is_truncated = args.token.is_none() && (info.holders.len() as u64) < info.holders_total;
+    // Earlier requests only add detail to the message, so failing to read them must not prevent this one.
+    let mut earlier = client.pending_revokes(&args.key).await.unwrap_or_default();
+    earlier.retain(|revoke| revoke.left < args.within);
+
     let mut asked = Vec::new();
     let mut not_told_yet = Vec::new();
-    for holder in info.holders {
-        let token = holder.fencing_token;
+    let mut kept_deadlines = Vec::new();
+    for token in tokens {
         let result = client.revoke(&args.key, token, &args.reason, &by, args.within).await?;
-        if let ForceUnlockResult::Requested { owner } = result {
-            if !holder.connected {
-                not_told_yet.push(owner.clone());
-            }
-            asked.push(owner);
+        let ForceUnlockResult::Requested { owner } = result else {
+            continue;
+        };
+        let holder = info.holders.iter().find(|holder| holder.fencing_token == token);
+        if holder.is_some_and(|holder| !holder.connected) {
+            not_told_yet.push(owner.clone());
         }
+        if let Some(revoke) = earlier.iter().find(|revoke| revoke.fencing_token == token) {
+            kept_deadlines.push(format!("{owner} loses the lock in {}", short_duration(revoke.left)));
+        }
+        asked.push(owner);
     }
 
     let object = json!({ "key": args.key, "asked": asked, "not_told_yet": not_told_yet });
@@ -258,13 +271,17 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     }
 
     let (message, code) = if asked.is_empty() {
-        (
-            "the lock is not held; nothing was changed".to_owned(),
-            exit::NOT_ACQUIRED,
-        )
+        let state = match args.token {
+            Some(_) => "not held with this fencing token",
+            None => "not held",
+        };
+        (format!("the lock is {state}; nothing was changed"), exit::NOT_ACQUIRED)
     } else {
         let within = short_duration(args.within);
         let mut message = format!("asked {} to release the lock within {within}", asked.join(", "));
+        if !kept_deadlines.is_empty() {
+            message += &format!(". An earlier deadline stays in effect: {}", kept_deadlines.join(", "));
+        }
         if !not_told_yet.is_empty() {
             message += &format!(
                 ". Without an open stream, {} will only learn of this by renewing the lock or reconnecting; the \

@@ -11,9 +11,9 @@ use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::job_id::parse_once;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::exit;
-use crate::cli::output::Format;
 use crate::cli::output::jobs::describe_job;
 use crate::cli::output::json::{job_json, job_record_json};
+use crate::cli::output::{Format, quoted_name};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -87,8 +87,9 @@ fn describe_mismatch(args: &ForgetArgs, record: &JobRecord) -> String {
             "this key has no recorded success for any job ID; check the key's spelling".to_owned()
         }
         (Some(id), _) => format!(
-            "this key has no recorded success for job ID {id:?}, so that job can already run; `ticketlock history` \
-             shows the most recent IDs"
+            "this key has no recorded success for job ID {}, so that job can already run; `ticketlock history` \
+             shows the most recent IDs",
+            quoted_name(id)
         ),
         (None, Some(highest)) => format!(
             "no successful run has a higher sequence number than --lower-to. Highest success: {}",

@@ -16,7 +16,7 @@ use crate::cli::exit;
 use crate::cli::output::json::{freeze_json, holder_json};
 use crate::cli::output::{
     Format, counted, describe_freeze, describe_obstacle, header, print_json, print_message, print_scope, printable,
-    short_duration, shown_key, table, with_field,
+    quoted_name, short_duration, shown_key, table, with_field,
 };
 
 pub(super) const NO_POOL: &str = "no such pool; list pools with `ticketlock pool ls`";
@@ -187,8 +187,9 @@ fn warn_about_separators(names: &[String]) {
             .contains(|letter: char| letter.is_whitespace() || letter == ';')
     {
         print_message(&format!(
-            "warning: --members: {name:?} is treated as a single member name; separate multiple names with commas, as \
-             in a,b,c"
+            "warning: --members: {} is treated as a single member name; separate multiple names with commas, as \
+             in a,b,c",
+            quoted_name(name)
         ));
     }
 }
@@ -218,7 +219,8 @@ async fn set_member(
     let message = match &member {
         None if is_unknown => NO_POOL.to_owned(),
         None => format!(
-            "nothing was changed because this key has no pool member named {name:?}; see `ticketlock pool show`"
+            "nothing was changed because this key has no pool member named {}; see `ticketlock pool show`",
+            quoted_name(name)
         ),
         Some(PoolMember {
             holder: Some(holder), ..

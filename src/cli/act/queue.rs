@@ -18,6 +18,7 @@ use crate::cli::output::jobs::StalledJob;
 use crate::cli::output::json::{detailed_info_json, freeze_json, waiter_json};
 use crate::cli::output::{
     Format, commands, counted, describe_freeze, names_and_more, or_another_client, print_message, printable,
+    quoted_name,
 };
 
 /// Bound: waiters listed in one message.
@@ -123,13 +124,16 @@ impl WaiterArgs {
                 Ok(Selection::Missing("the queue is empty; nothing was changed".to_owned()))
             }
             [] => Ok(Selection::Missing(format!(
-                "no waiter has the owner {name:?}; nothing was changed. Current waiters: {}",
+                "no waiter has the owner {}; nothing was changed. Current waiters: {}",
+                quoted_name(name),
                 name_waiters(&info.waiters, info.waiters_total)
             ))),
             several => {
                 let candidates = name_waiters(several.iter().copied(), several.len() as u64);
-                let problem =
-                    format!("--waiter: {name:?} has multiple queued requests; select one with --ticket: {candidates}");
+                let problem = format!(
+                    "--waiter: {} has multiple queued requests; select one with --ticket: {candidates}",
+                    quoted_name(name)
+                );
                 Err(Error::Argument(problem).into())
             }
         }

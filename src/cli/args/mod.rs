@@ -487,7 +487,10 @@ pub struct RevokeArgs {
     /// Lock key.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     pub key: String,
-    /// How long the holders have to release the lock.
+    /// Ask only the holder with this fencing token, as printed by `show`. Default: all holders of the key.
+    #[arg(long)]
+    pub token: Option<u64>,
+    /// How long the holders have to release the lock. An earlier deadline from a previous request stays in effect.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_positive)]
     pub within: Duration,
     /// Reason, shown to the holders and recorded in the audit log.

@@ -6,6 +6,10 @@ use ticketlock_client::{ForeignHold, Freeze, FreezeScope};
 use super::{shell_word, time_text};
 use crate::cli::lookalikes::{key_mistake, prefix_mistake};
 
+pub fn show(key: &str) -> String {
+    for_key("show", key, "").trim_end().to_owned()
+}
+
 pub fn force_unlock(key: &str, token: u64) -> String {
     for_key("force-unlock", key, &format!("--token {token} --reason REASON"))
 }

@@ -14,7 +14,7 @@ use crate::cli::output::jobs::{describe_correction, describe_record, past_versio
 use crate::cli::output::json::{correction_json, job_json, outcome_json};
 use crate::cli::output::{
     DetailedRow, Format, members_pair, pair, print_json, print_line, print_message, print_scope, printable,
-    short_duration, table_with_details, terminal_width, time_text, with_field, words,
+    short_duration, shown_key, table_with_details, terminal_width, time_text, with_field, words,
 };
 
 /// Prints the latest holds and waits that have ended, the latest first.
@@ -224,7 +224,7 @@ fn row(past: &PastEvent) -> DetailedRow {
     let cells = vec![
         words::of_event(event).to_owned(),
         time_text(past.time),
-        printable(&event.key),
+        shown_key(&event.key),
         printable(&event.owner),
         short_duration(past.lasted),
     ];

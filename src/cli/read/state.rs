@@ -189,6 +189,13 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
 
     if is_unknown(&client, &info).await {
         print_message("the server has no record of this key: it is not in use and has no pool or recent history");
+        if let Some(key) = without_escapes(&args.key) {
+            print_message(&format!(
+                "escapes are not interpreted in arguments; for the key that is listed as {}, run: {}",
+                shown_key(&key),
+                commands::show(&key)
+            ));
+        }
     }
     for other in similar_keys(&args.key) {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
@@ -258,7 +265,24 @@ fn headline(info: &LockInfo) -> Option<String> {
 /// include the key itself.
 fn similar_keys(key: &str) -> BTreeSet<String> {
     let key = key.trim();
-    BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()])
+    BTreeSet::from([
+        format!("{key} "),
+        key.nfc().collect(),
+        key.nfkc().collect(),
+        key.nfd().collect(),
+    ])
+}
+
+/// Decodes the escapes, such as `\u{a0}`, in a key that was copied from a listing. Returns `None` if it has none.
+fn without_escapes(text: &str) -> Option<String> {
+    let (start, escapes) = text.split_once("\\u{")?;
+    let mut key = start.to_owned();
+    for part in escapes.split("\\u{") {
+        let (digits, rest) = part.split_once('}')?;
+        key.push(char::from_u32(u32::from_str_radix(digits, 16).ok()?)?);
+        key += rest;
+    }
+    Some(key)
 }
 
 /// Says what shows whether a holder without an open stream is alive.

@@ -18,7 +18,9 @@ use tokio::time::{sleep, timeout};
 use super::show_store_warnings;
 use crate::cli::args::literal::LiteralArg;
 use crate::cli::exit;
-use crate::cli::output::{Format, commands, or_operator, print_json, print_line, print_message, printable, time_text};
+use crate::cli::output::{
+    Format, commands, or_operator, print_json, print_line, print_message, printable, quoted_name, time_text,
+};
 
 /// The interval at which `move` reads the assignment.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
@@ -205,7 +207,8 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
             );
         }
         print_message(&format!(
-            "waiting for the holders and waiters under {prefix:?} in partition {source} to finish"
+            "waiting for the holders and waiters under {} in partition {source} to finish",
+            quoted_name(prefix)
         ));
     }
 
@@ -241,7 +244,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
 
     sleep(SPREAD_TIME).await;
     match args.database.output {
-        Format::Table => print_line(&format!("{prefix:?} is assigned to partition {target}"))?,
+        Format::Table => print_line(&format!("{} is assigned to partition {target}", quoted_name(prefix)))?,
         Format::Json => print_json(&json!({ "prefix": prefix, "partition": target }))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -303,7 +306,7 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
         _ => return None,
     };
 
-    let mut names: Vec<_> = keys.iter().take(KEYS_NAMED_MAX).map(|key| format!("{key:?}")).collect();
+    let mut names: Vec<_> = keys.iter().take(KEYS_NAMED_MAX).map(|key| quoted_name(key)).collect();
     if keys.len() > KEYS_NAMED_MAX {
         names.push(format!("and {} more", keys.len() - KEYS_NAMED_MAX));
     }
@@ -329,9 +332,9 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
 fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
     let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
     printable(&format!(
-        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until the freeze expires. Cancel the \
+        "{} is frozen by {} until {}: {}. Waiters on these keys block the move until the freeze expires. Cancel the \
         waiters with `ticketlock cancel`, or thaw the keys to let the waiters run: {}",
-        freeze.scope.prefix,
+        quoted_name(&freeze.scope.prefix),
         or_operator(&freeze.notice.by),
         time_text(until),
         freeze.notice.reason,

@@ -12,6 +12,7 @@ use ticketlock_proto::v1;
 use super::requests::{check_text, once_id, prefix, sequence_number};
 use crate::config::limits::Limits;
 use crate::status::{ApiError, ErrorReason};
+use crate::text::quoted_name;
 
 /// Bound: the length of a pool member's name.
 const NAME_BYTES_MAX: usize = 64;
@@ -95,7 +96,10 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
     for name in &request.members {
         let name = member_name("members", name)?;
         if !seen.insert(Arc::clone(&name)) {
-            return Err(invalid_pool("members", &format!("{name:?} is listed twice")));
+            return Err(invalid_pool(
+                "members",
+                &format!("{} is listed twice", quoted_name(&name)),
+            ));
         }
         names.push(name);
     }
@@ -110,7 +114,7 @@ pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Ar
         return Err(invalid_pool(field, &problem).with("limit", NAME_BYTES_MAX));
     }
     if name.contains(',') {
-        let problem = format!("{name:?} contains a comma; pass each name separately");
+        let problem = format!("{} contains a comma; pass each name separately", quoted_name(name));
         return Err(invalid_pool(field, &problem));
     }
     Ok(name.into())

@@ -17,7 +17,7 @@ use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, select_keys};
 use crate::grpc::locks::scope;
-use crate::service::browse::{BrowseQuery, Counts, Listing, Order};
+use crate::service::browse::{BrowseQuery, Counts, Listing, Order, Search};
 use crate::service::prefix_set::PrefixSet;
 use crate::service::{History, HistoryFilter};
 use crate::status::{ApiError, ErrorReason};
@@ -79,10 +79,11 @@ impl OperatorApi {
         let offset = offset(fields.offset)?;
         let selected = select_keys(service, &sources.caller, &prefix, fields.only_permitted)?;
 
+        let search = Search::new(&fields.search);
         let query = BrowseQuery {
             prefix: &prefix,
             selected: &selected,
-            search: &fields.search,
+            search: &search,
             client: &fields.client,
             order: order(fields.order)?,
             is_reversed: fields.is_reversed,
@@ -112,32 +113,37 @@ impl OperatorApi {
             rows,
             jobs: Vec::new(),
             pools: Vec::new(),
+            jobs_total: 0,
+            pools_total: 0,
             next_offset: u32::try_from(next_offset).unwrap_or_default(),
             total: Some(folder(&prefix, total)),
             are_counts_exact: !is_partial,
             scope: scope::of_prefixes(service, &selected),
         };
 
-        if !fields.search.is_empty() && offset == 0 {
-            self.add_matches(&mut response, &selected, &fields.search).await?;
+        if !search.is_empty() && offset == 0 {
+            self.add_matches(&mut response, &selected, &search).await?;
         }
         Ok(response)
     }
 
-    /// Adds the jobs and pools whose keys contain `text`, as far as they fit into the response.
+    /// Adds the jobs and pools whose keys match a search, as far as they fit into the response.
     async fn add_matches(
         &self,
         response: &mut v1::BrowseLocksResponse,
         selected: &PrefixSet,
-        text: &str,
+        search: &Search,
     ) -> Result<(), ApiError> {
         let service = &self.admin.service;
-        let job_keys = best_matches(service.search_jobs(selected, text).await?);
+        let job_keys = service.search_jobs(selected, search).await?;
+        response.jobs_total = u32::try_from(job_keys.len()).unwrap_or(u32::MAX);
+        let job_keys = best_matches(job_keys);
         let reads = Vec::from_iter(job_keys.iter().map(|key| self.read_runs(key)));
         response.jobs = try_join_all(reads).await?;
         // Reading the pools fails briefly after a prefix has moved. The other results are still useful then.
         let mut pool_keys = service.keys_with_pools(selected).await.unwrap_or_default();
-        pool_keys.retain(|key| key.contains(text));
+        pool_keys.retain(|key| search.is_in(key));
+        response.pools_total = u32::try_from(pool_keys.len()).unwrap_or(u32::MAX);
         response.pools = best_matches(pool_keys).iter().map(ToString::to_string).collect();
         while !self.fits(response) && response.jobs.len() + response.pools.len() > 0 {
             response.jobs.pop();

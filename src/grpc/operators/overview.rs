@@ -375,6 +375,7 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
             break;
         }
         rows /= 2;
+        response.are_lists_exact = false;
     }
 
     if read_keys > rows

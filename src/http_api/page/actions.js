@@ -1,24 +1,36 @@
 // The operator actions that the web UI offers. Most are named after the equivalent CLI command.
 
-import { call, listPermitted } from "./api.js";
+import { call } from "./api.js";
+import {
+  findFreeze,
+  findPool,
+  findQueues,
+  findRevoke,
+  listedMembers,
+  verifyFreeze,
+  verifyHolder,
+  verifyMembers,
+  verifyNoPool,
+  verifyWaiter,
+} from "./checks.js";
 import {
   freezeConsequences,
   nextSentences,
   promoteConsequences,
   thawConsequences,
 } from "./consequences.js";
-import { covers, freezeText, listText, scopeText } from "./text.js";
-import { endTime } from "./times.js";
+import { age, freezeText, listText, scopeText, seconds } from "./text.js";
+import { endTime, exactTime } from "./times.js";
 import { describe } from "./versions.js";
 
 const STOP =
   "The holder is notified, and if it is a ticketlock lock command, its child process is stopped.";
 const RESTORE =
   "To restore it, freeze the same keys again with the same end time.";
-/** The maximum number of keys whose waiters are listed in the thaw dialog. */
-const QUEUES_SHOWN = 10;
-/** The duration of the freeze for "Keep this version", which is the longest that the server accepts. */
-const KEEP_SECONDS = 30 * 24 * 3600;
+/** The maximum number of pool members that a warning lists. */
+const MEMBERS_NAMED = 20;
+/** Deadlines that are closer than this count as the same, because the server rounds them. */
+const DEADLINE_TOLERANCE_MS = 100;
 
 /** Returns the scope fields of a freeze or thaw request, which takes a `prefix` instead of a `key`. */
 const scopeFields = ({ key, is_exact }) => ({
@@ -34,8 +46,11 @@ function scopeOperands({ key, is_exact }) {
   return ["--all"];
 }
 
-/** Returns the option with which the CLI accepts an unusual key, which it could take for a pattern or a template. */
-const literalOption = (key) => (/[^\w./:-]|\/$/.test(key) ? ["--literal"] : []);
+/** Returns the option with which the CLI accepts a key or prefix that it could take for a pattern, a list or a template. */
+function literalOption(key, isExact = true) {
+  const isUnusual = /[\s*,;|$`{]/.test(key) || (isExact && key.endsWith("/"));
+  return isUnusual ? ["--literal"] : [];
+}
 
 const otherPartitions = (scope) =>
   scope?.other_partitions.length
@@ -49,6 +64,7 @@ function promoteWarning({
   unlisted,
   skipsOvertaken,
   keepsVersion,
+  freeze,
 }) {
   const skipped = skipsOvertaken ? overtaken : [];
   const following = others.filter((waiter) => !skipped.includes(waiter));
@@ -60,18 +76,12 @@ function promoteWarning({
     skipped.length > 0 &&
       `These requests will be cancelled, and their clients will see the reason that you enter: ${listText(skipped.map(describe))}.`,
     names && `${fate}: ${names}.`,
+    keepsVersion &&
+      freeze?.is_exact &&
+      `This replaces the freeze set ${freezeText(freeze)}`,
   ]
     .filter(Boolean)
     .join(" ");
-}
-
-const hasScope = (freeze, { key, is_exact = false }) =>
-  freeze.prefix === key && freeze.is_exact === is_exact;
-
-/** Looks up the existing freeze with exactly the subject's scope, and returns it as `present`. */
-export async function findFreeze(subject) {
-  const { freezes } = await listPermitted("freezes", { prefix: subject.key });
-  return { present: freezes.find((freeze) => hasScope(freeze, subject)) };
 }
 
 function freezeWarning({ present, endsEarlier, shortens }) {
@@ -82,33 +92,6 @@ function freezeWarning({ present, endsEarlier, shortens }) {
   return `This extends the freeze set ${freezeText(present)}`;
 }
 
-/**
- * Looks up the `queues` that a thaw would unblock, up to `QUEUES_SHOWN`. For a prefix, omits keys that another freeze
- * also covers.
- */
-async function findQueues(subject) {
-  const { key: prefix, is_exact } = subject;
-  const [{ locks }, { freezes }] = await Promise.all([
-    is_exact
-      ? { locks: [{ key: prefix }] }
-      : call("locks", { prefix, most_contended: true, waiters_limit: 1 }),
-    call("freezes", { prefix }),
-  ]);
-  const remaining = freezes.filter((freeze) => !hasScope(freeze, subject));
-  const thawed = locks.filter(
-    ({ key }) => is_exact || !remaining.some((freeze) => covers(freeze, key)),
-  );
-
-  const reads = thawed
-    .slice(0, QUEUES_SHOWN)
-    .map(({ key }) => call("report", { key }));
-  const reports = await Promise.all(reads);
-  return {
-    queues: reports.map(({ lock }) => lock),
-    hasMoreQueues: thawed.length > QUEUES_SHOWN,
-  };
-}
-
 function thawWarning({ present, queues = [], hasMoreQueues }) {
   const sentences = [
     `This freeze was set ${freezeText(present)}.`,
@@ -117,6 +100,32 @@ function thawWarning({ present, queues = [], hasMoreQueues }) {
   ];
   if (hasMoreQueues) sentences.push("Additional keys will also be unblocked.");
   return sentences.join(" ");
+}
+
+/** Says how a pending revoke of the same holder combines with this one. The server keeps the earlier deadline. */
+function revokeWarning({ pendingRevoke, time }) {
+  if (!pendingRevoke) return "";
+  const { by, deadline } = pendingRevoke;
+  const effect =
+    deadline <= Date.now() + 1000 * seconds(time)
+      ? "That earlier deadline stays in effect, because a revoke cannot be postponed."
+      : "This brings the deadline forward.";
+  return `The holder was already asked by ${by || "an operator"} to release the lock by ${exactTime(deadline)}. ${effect}`;
+}
+
+/** `pendingRevoke` is the revoke that applies after the request. */
+function revokeResult(
+  { owner, pendingRevoke },
+  { connected, time, confirmedAt },
+) {
+  if (!owner) return undefined;
+  const asked = connected
+    ? `${owner} was asked to release the lock.`
+    : `${owner} has no open stream. It learns of the deadline only if it renews the lock or reconnects.`;
+  const requested = confirmedAt + 1000 * seconds(time);
+  const isKept = pendingRevoke?.deadline < requested - DEADLINE_TOLERANCE_MS;
+  if (!isKept) return asked;
+  return `${asked} An earlier deadline stays in effect: the holder loses the lock on ${exactTime(pendingRevoke.deadline)}.`;
 }
 
 const HOLD = {
@@ -142,16 +151,38 @@ const memberNames = (members) =>
 /** Returns true if the user entered a member count instead of member names. */
 const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
 
+const memberList = (pool) =>
+  listText(listedMembers(pool).slice(0, MEMBERS_NAMED), pool.capacity);
+
+const SET_POOL = {
+  command: "pool set",
+  permission: "pool",
+  path: "set-pool",
+  inputs: ["members"],
+  fields: ({ members }) =>
+    isCapacity(members)
+      ? { capacity: members.trim() }
+      : { members: memberNames(members) },
+  options: ({ members }) => [
+    isCapacity(members)
+      ? `--capacity=${members.trim()}`
+      : `--members=${memberNames(members)}`,
+  ],
+  result: ({ pool }) =>
+    `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
+};
+
 /**
  * The actions, by name. An action applies to a *subject*: a key, plus the fields of a holder, waiter or other item.
  *
- * `inputs` lists the dialog's additional fields, and `keyInput` is the label of its key field. `newLabel` replaces
- * `label` if the user enters the key. `command` is the CLI command, if it differs from the action's name.
+ * `inputs` lists the dialog's additional fields, and `keyInput` is the label of its key field. `command` is the CLI
+ * command, if it differs from the action's name.
  *
  * These functions receive the subject, merged with the dialog's current values:
  * - `effect` returns the text that tells the user what will happen.
  * - `lookUp` fetches additional facts from the server, which are merged into the subject.
- * - `before` returns the `name` and `subject` of another action that must be performed first.
+ * - `verify` checks that the dialog is still right when the user confirms it, if the server cannot. See checks.js.
+ * - `isRuledOut` is true if the request would not do what the dialog says, so that no command is offered.
  * - `warning` returns additional text if the action affects other people's requests or freezes.
  * - `fields` returns the request body for `path`, apart from the key and reason.
  * - `options` and `operands` return the arguments of the equivalent CLI command.
@@ -171,14 +202,17 @@ export const ACTIONS = {
     inputs: ["within"],
     effect: ({ owner, connected }) =>
       `${owner} will be asked to release the lock${connected ? "" : " when it next renews it or reconnects"}. At the deadline, the lock is revoked even if the holder is still running. ${STOP}`,
+    lookUp: findRevoke,
+    warning: revokeWarning,
     fields: ({ fencing_token, time }) => ({ fencing_token, within: time }),
-    options: ({ time }) => ["--within", time],
-    result({ owner }, { connected }) {
-      if (!owner) return undefined;
-      return connected
-        ? `${owner} was asked to release the lock.`
-        : `${owner} has no open stream. It learns of the deadline only if it renews the lock or reconnects.`;
-    },
+    options: ({ fencing_token, time }) => [
+      "--token",
+      fencing_token,
+      "--within",
+      time,
+    ],
+    complete: (_, subject) => findRevoke(subject),
+    result: revokeResult,
   },
   "force-unlock": {
     label: "Force unlock",
@@ -187,15 +221,19 @@ export const ACTIONS = {
     path: "force-unlock",
     effect: ({ owner }) =>
       owner
-        ? `This revokes the lock immediately. The next waiter can acquire it while ${owner} is still running. ${STOP}`
+        ? `This revokes the lock immediately. Unless the holder has set a lock delay, the next waiter can acquire it while ${owner} is still running. ${STOP}`
         : "This clears the previous holder's lock delay, so the next waiter can acquire the lock without waiting for the delay to expire.",
+    verify: (subject) => subject.owner && verifyHolder(subject),
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
-    result({ owner }, subject) {
+    complete: (_, { key }) => call("report", { key }),
+    result({ owner, lock }, subject) {
       if (!owner) return null;
-      return subject.owner
+      const done = subject.owner
         ? `The lock was revoked from ${owner}.`
         : "The lock delay was cleared.";
+      if (!lock?.lock_delay_left) return done;
+      return `${done} A lock delay still blocks the key for ${age(seconds(lock.lock_delay_left))}. To clear it, click Force unlock on the key.`;
     },
   },
   cancel: {
@@ -216,12 +254,7 @@ export const ACTIONS = {
     effect: ({ owner }) =>
       `This moves ${owner} to the front of the queue and lets the request bypass freezes. The request still waits for the current holders.`,
     warning: promoteWarning,
-    // Freeze first, so that no other request is granted if the promoted one finishes immediately.
-    before: ({ key, keepsVersion }) =>
-      keepsVersion && {
-        name: "freeze",
-        subject: { key, is_exact: true, time: `${KEEP_SECONDS}s` },
-      },
+    verify: (subject) => subject.keepsVersion && verifyWaiter(subject),
     fields: ({ ticket, skipsOvertaken }) => ({
       ticket,
       skip_overtaken: skipsOvertaken,
@@ -249,7 +282,7 @@ export const ACTIONS = {
     effect: () =>
       "This reserves one member until the time below, or until you release it. Jobs can still use the other members. If no member is free, your request is queued.",
     fields: ({ time }) => ({ duration: time, permits: 1 }),
-    options: ({ time }) => ["--permits", "1", "--for", time],
+    options: (subject) => ["--permits", "1", ...HOLD.options(subject)],
     async complete({ ticket }, { key }) {
       const { pool } = await call("pool", { key });
       return {
@@ -279,10 +312,17 @@ export const ACTIONS = {
     label: "Release",
     permission: "hold",
     path: "release-hold",
-    effect: ({ owner }) => `This releases the manual hold by ${owner}.`,
+    effect: ({ owner, fencing_token }) =>
+      fencing_token
+        ? `This releases the manual hold by ${owner}.`
+        : `This withdraws the queued manual hold by ${owner}. It does not affect other holders.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
-    result: ({ released }) => released && "The lock was released.",
+    result: ({ released }, { fencing_token }) =>
+      released &&
+      (fencing_token
+        ? "The lock was released."
+        : "The manual hold was withdrawn."),
   },
   freeze: {
     label: "Freeze",
@@ -293,6 +333,7 @@ export const ACTIONS = {
     effect: ({ key, is_exact }) =>
       `This blocks new grants for ${scopeText(key, is_exact)}. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see the reason that you enter.`,
     lookUp: findFreeze,
+    verify: (subject) => subject.shortens && verifyFreeze(subject),
     warning: freezeWarning,
     fields: (subject) => ({
       ...scopeFields(subject),
@@ -304,7 +345,7 @@ export const ACTIONS = {
       shortens ? "--shorten" : "--at-least",
       "--for",
       time,
-      ...(is_exact ? literalOption(key) : []),
+      ...literalOption(key, Boolean(is_exact)),
     ],
     consequences: freezeConsequences,
     operands: scopeOperands,
@@ -321,6 +362,7 @@ export const ACTIONS = {
     effect: ({ key, is_exact }) =>
       `This lifts the freeze on ${scopeText(key, is_exact)}. Grants resume unless another freeze applies.`,
     lookUp: findQueues,
+    verify: verifyFreeze,
     warning: thawWarning,
     fields: scopeFields,
     operands: scopeOperands,
@@ -362,26 +404,32 @@ export const ACTIONS = {
     unchanged: () =>
       "Nothing was changed because no successful run has a higher sequence number.",
   },
-  "pool set": {
-    label: "Edit pool",
-    newLabel: "New pool",
-    permission: "pool",
-    path: "set-pool",
-    inputs: ["members"],
+  "new pool": {
+    ...SET_POOL,
+    label: "New pool",
     keyInput: "Key",
     effect: () =>
-      "Each job is assigned one member per permit. This list replaces any existing members, but current holders keep their assigned members.",
-    fields: ({ members }) =>
-      isCapacity(members)
-        ? { capacity: members.trim() }
-        : { members: memberNames(members) },
-    options: ({ members }) => [
-      isCapacity(members)
-        ? `--capacity=${members.trim()}`
-        : `--members=${memberNames(members)}`,
-    ],
-    result: ({ pool }) =>
-      `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
+      "This creates a pool. Each job is assigned one member per permit.",
+    lookUp: findPool,
+    verify: verifyNoPool,
+    isRuledOut: ({ unseenPool }) => Boolean(unseenPool),
+    warning({ unseenPool, isUnreadable }) {
+      if (isUnreadable)
+        return "You may not inspect this key, so the web UI cannot check whether it has a pool. If it does, this replaces the pool's members.";
+      return (
+        unseenPool &&
+        `This key already has a pool with the members ${memberList(unseenPool)}. To change them, use Edit pool.`
+      );
+    },
+  },
+  "pool set": {
+    ...SET_POOL,
+    label: "Edit pool",
+    effect: () =>
+      "Each job is assigned one member per permit. This list replaces all existing members, but current holders keep their assigned members.",
+    verify: verifyMembers,
+    warning: ({ unseenPool }) =>
+      unseenPool && `The pool now has the members ${memberList(unseenPool)}.`,
   },
   "pool remove": {
     label: "Remove pool",

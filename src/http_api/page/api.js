@@ -1,7 +1,7 @@
 // Calls the HTTP API of the server.
 
+import { visible } from "./names.js";
 import { state } from "./state.js";
-import { visible } from "./text.js";
 
 const TIMEOUT_MS = 5000;
 // A proxy can serve this page under a path prefix, with or without a trailing slash.

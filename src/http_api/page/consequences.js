@@ -1,19 +1,22 @@
 // Explains what a freeze, a thaw or a promotion has done. Each function returns the notes below the result of its action.
 
 import { note } from "./elements.js";
-import {
-  counted,
-  freezeText,
-  isManual,
-  listText,
-  scopeText,
-  shownKey,
-} from "./text.js";
+import { shownKey } from "./names.js";
+import { counted, freezeText, isManual, listText, scopeText } from "./text.js";
 import { endTime } from "./times.js";
 import { describe } from "./versions.js";
 
 const warning = (text) => note(text, "bad");
-const keysText = (keys) => listText(keys.map(shownKey));
+/** The server truncates each list in the response to a freeze or a thaw to this length. */
+const LISTED_MAX = 20;
+
+const mayBeTruncated = (list) => list.length >= LISTED_MAX;
+const keysText = (keys) =>
+  listText(keys.map(shownKey)) +
+  (mayBeTruncated(keys) ? " and possibly more" : "");
+
+const replacedNote = (replaced) =>
+  replaced && warning(`This replaced the freeze set ${freezeText(replaced)}`);
 
 /** Lists a key's waiters in queue order, except for manual holds and the waiter whose ticket is `except`. */
 function queueText({ waiters, waiters_total }, except) {
@@ -31,10 +34,7 @@ export const nextSentences = (queues) =>
     .map((lock) => `Next for ${shownKey(lock.key)}: ${queueText(lock)}.`);
 
 export function freezeConsequences({ replaced, covered }) {
-  return [
-    replaced && warning(`This replaced the freeze set ${freezeText(replaced)}`),
-    covered && coverageNotes(covered),
-  ];
+  return [replacedNote(replaced), covered && coverageNotes(covered)];
 }
 
 /** Says how many keys a freeze covers, and points out those that the operator may not have intended to freeze. */
@@ -67,6 +67,8 @@ function coverageNotes(covered) {
       ),
     );
   }
+  if (mayBeTruncated(nested_waits))
+    notes.push(warning("More holders may be waiting for a frozen key."));
   return notes;
 }
 
@@ -99,7 +101,12 @@ export function thawConsequences({
   return [
     note(waiters),
     nextSentences(queues).map((text) => note(text)),
+    queues.length > 0 &&
+      keys_total > queues.length &&
+      note(`Not listed: ${counted(keys_total - queues.length, "more key")}.`),
     remaining.map(stillFrozen),
+    mayBeTruncated(remaining) &&
+      warning("More freezes may still apply. See the Freezes view."),
   ];
 }
 
@@ -107,6 +114,7 @@ export function promoteConsequences({
   promotion,
   lock,
   key_freeze,
+  replaced,
   skipped_total,
 }) {
   const skipped =
@@ -121,6 +129,7 @@ export function promoteConsequences({
     ];
   return [
     skipped,
+    replacedNote(replaced),
     note(
       `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw the key once the fix is on the main branch.`,
     ),

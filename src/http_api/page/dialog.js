@@ -1,25 +1,30 @@
-// The dialog that confirms an operator action, asks for a reason, and sends the request.
+// The dialog that confirms an operator action, asks for a reason, and shows the outcome.
 
-import { ACTIONS, findFreeze } from "./actions.js";
-import { call } from "./api.js";
+import { ACTIONS } from "./actions.js";
 import { $, button, element } from "./elements.js";
+import { commandText, execute } from "./execution.js";
+import { shownKey, visible } from "./names.js";
 import { openSignIn } from "./session.js";
 import { may, proposedPrefix, request, state } from "./state.js";
-import { quoted, shownKey, visible } from "./text.js";
 
-const GONE = "Nothing was changed because this action no longer applies.";
-const UNSEEN =
-  "Nothing was changed because these keys have a freeze that you have not seen yet. Review it above, then confirm again.";
 const MINUTE_MS = 60 * 1000;
 const HOUR_MS = 60 * MINUTE_MS;
+const WITHIN_DEFAULT_SECONDS = 300;
 /** The longest time that the dialog offers for a hold or a freeze. */
 const UNTIL_MS_MAX = 30 * 24 * HOUR_MS;
 
-/** The open dialog's action and subject, and the `facts` looked up for it. Refreshing the view does not change it. */
+/**
+ * The latest dialog's action and subject, the `facts` looked up for it, and whether it `isBusy` sending the action.
+ * Refreshing the view does not change it.
+ */
 let pending;
 
-const labelOf = (action, { asksKey, label }) =>
-  label || (asksKey && action.newLabel) || action.label;
+const labelOf = (action, { label }) => label || action.label;
+
+const titleOf = (action, subject, key) =>
+  key
+    ? `${labelOf(action, subject)}: ${shownKey(key)}`
+    : labelOf(action, subject);
 
 /**
  * Returns the button that opens an action's dialog. `subject` is a holder, a waiter or whatever else the action needs.
@@ -56,13 +61,15 @@ function showInput(id, isShown) {
 /** Opens the dialog with the inputs that an action needs, and proposes values for them. */
 function openAction(chosen) {
   pending = chosen;
+  chosen.seenResults = [...$("result").children];
   const { name, action, subject } = chosen;
   // When extending a manual hold, prefill the dialog from its current reason and end time.
   const earlier = name === "extend" ? subject.metadata : {};
-  $("action-title").textContent =
-    subject.asksKey || !subject.key
-      ? labelOf(action, subject)
-      : `${labelOf(action, subject)}: ${shownKey(subject.key)}`;
+  $("action-title").textContent = titleOf(
+    action,
+    subject,
+    !subject.asksKey && subject.key,
+  );
   $("action-problem").textContent = "";
   $("key-label").textContent = action.keyInput ?? "";
   showInput("key", subject.asksKey);
@@ -77,6 +84,7 @@ function openAction(chosen) {
   $("members").value = subject.members ?? "";
   $("once").value = subject.once ?? "";
   $("number").value = "";
+  $("within").value = WITHIN_DEFAULT_SECONDS;
   $("number").placeholder = `less than ${subject.highest}`;
   $("confirm").className = action.isDangerous ? "primary danger" : "primary";
   $("reason").value = earlier.reason ?? "";
@@ -103,7 +111,7 @@ async function showFacts() {
   const subject = entered();
   const facts = await chosen.action.lookUp(subject).catch(() => null);
   if (pending !== chosen || entered().key !== subject.key) return;
-  chosen.facts = facts;
+  chosen.facts = { ...facts, ...chosen.facts };
   updateAction();
 }
 
@@ -119,6 +127,7 @@ function entered() {
     ...subject,
     ...facts,
     key: subject.asksKey ? $("key").value : subject.key,
+    reason: $("reason").value,
     members: $("members").value,
     once: $("once").value,
     number: $("number").value,
@@ -140,17 +149,6 @@ function refusalCause(permission) {
   return `Sign in with an access token that has the "${permission}" permission.`;
 }
 
-/** Returns the CLI command that is equivalent to an action. */
-function commandLine({ name, subject }) {
-  const action = ACTIONS[name];
-  const words = [
-    ...(action.options?.(subject) ?? []),
-    `--reason=${$("reason").value || "REASON"}`,
-    ...(action.operands?.(subject) ?? ["--", subject.key]),
-  ];
-  return `ticketlock ${action.command ?? name} ${words.map(quoted).join(" ")}`;
-}
-
 /**
  * Refreshes the dialog. It offers the action if the user has permission, and otherwise shows the equivalent CLI
  * command.
@@ -160,8 +158,8 @@ export function updateAction() {
   const { name, action } = pending;
   const subject = entered();
   const { identity, has_access_file } = state.server;
-  const steps = [action.before?.(subject), { name, subject }].filter(Boolean);
-  const needed = steps.map((step) => ACTIONS[step.name].permission);
+  const needed = [action.permission];
+  if (subject.keepsVersion) needed.push("freeze");
   if (subject.skipsOvertaken) needed.push("cancel");
   const missing = needed.find((permission) => !may(permission, subject.key));
   const isAllowed = !missing;
@@ -175,14 +173,15 @@ export function updateAction() {
     : labelOf(action, subject);
   $("action-effect").textContent = visible(action.effect(subject));
   $("confirm").hidden = !isAllowed;
+  $("confirm").disabled = Boolean(pending.isBusy);
   $("operator").hidden = !isAllowed;
   $("operator").textContent =
     `This action will be attributed to ${visible(identity)} in the audit log and wherever other users see the action.`;
-  $("instead").hidden = isAllowed;
+  $("instead").hidden = isAllowed || Boolean(action.isRuledOut?.(subject));
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
     `${refusalCause(missing ?? action.permission)} You can also run the following command on the server's host, as root or as the user that runs the server:`;
-  const command = steps.map(commandLine).join(" &&\n");
+  const command = commandText(name, subject);
   // Do not replace the command while it is selected for copying. Its duration changes every second, and new text would
   // clear the selection.
   const isSelected = $("command").contains(getSelection().anchorNode);
@@ -190,87 +189,47 @@ export function updateAction() {
     $("command").textContent = command;
 }
 
-function post(action, subject, reason) {
-  const body = { key: subject.key, reason, ...action.fields?.(subject) };
-  return call(action.path, {}, { body });
-}
-
-/** Sends an action to the server, shows its result, and closes the dialog. */
-async function send(action, subject) {
-  const reason = $("reason").value;
-  const first = action.before?.(subject);
-  let firstResult;
-  if (first) {
-    const firstAction = ACTIONS[first.name];
-    firstResult = firstAction.result(
-      await post(firstAction, first.subject, reason),
-    );
-    // Show the first action's result now, because it remains in effect even if the main action fails.
-    $("result").replaceChildren(element("span", {}, firstResult));
-  }
-
-  const response = await post(action, subject, reason);
-  const further = await action.complete?.(response, subject).catch(() => null);
-  const result = action.result({ ...response, ...further }, subject);
-  if (!result && action.unchanged) {
-    // Keep the dialog open, so that the user can correct the input.
-    $("action-problem").textContent = visible(action.unchanged(response));
-    showFacts();
-    return;
-  }
-
-  const gone = firstResult
-    ? `The request is no longer queued. ${firstResult}`
-    : GONE;
-  const text = result ? `${result} Done by ${state.server.identity}.` : gone;
-  const notes = result && action.consequences?.(response);
-  $("result").replaceChildren(element("span", {}, text, notes));
-  $("action").close();
-}
-
-/**
- * Shortens or thaws a freeze, after checking that it is still the one shown in the dialog. If it has changed in the
- * meantime, asks the user to confirm again.
- */
-async function endFreezeEarly(chosen, subject) {
-  const { present } = await findFreeze(subject);
-  // The user may have closed the dialog or changed the key during the lookup.
-  const isWanted =
-    $("action").open && pending === chosen && entered().key === subject.key;
-  if (!isWanted) return;
-  if (present) chosen.facts = { ...chosen.facts, present };
-  updateAction();
-  if (present && JSON.stringify(present) !== JSON.stringify(subject.present)) {
-    $("action-problem").textContent = UNSEEN;
-    return;
-  }
-  await send(chosen.action, {
-    ...entered(),
-    shortens: Boolean(present) && entered().shortens,
-  });
-}
-
-/** Performs the action of the dialog. After a failure, the dialog stays open and shows the problem. */
+/** Performs the action of the dialog. Closing the dialog does not cancel it. */
 async function perform(event) {
   event.preventDefault();
   if ($("confirm").hidden || $("confirm").disabled) return;
-  $("confirm").disabled = true;
-  try {
-    if (entered().shortens || pending.name === "thaw") {
-      await endFreezeEarly(pending, entered());
-    } else {
-      await send(pending.action, entered());
-    }
-  } catch (error) {
-    const isUnknown = !error.status || error.status >= 500;
-    $("action-problem").textContent =
-      error.message +
-      (isUnknown
-        ? " The action may still have been applied, so check before you retry."
-        : "");
+  const chosen = pending;
+  const subject = entered();
+  chosen.isBusy = true;
+  $("action-problem").textContent = "";
+  updateAction();
+
+  const outcome = await execute(chosen.action, subject);
+  chosen.isBusy = false;
+  // By now, the user may have closed the dialog, or opened another one, which this outcome must leave alone.
+  if (pending !== chosen || !$("action").open) {
+    const title = titleOf(chosen.action, subject, subject.key);
+    showResult(chosen, outcome, `${title} – `);
+  } else if (outcome.problem) {
+    keepOpen(outcome, subject);
+  } else {
+    showResult(chosen, outcome, "");
+    $("action").close();
   }
-  $("confirm").disabled = false;
   request("load");
+}
+
+/** Shows a problem in the dialog, with the current facts, so that the user can correct the input or confirm again. */
+function keepOpen({ problem, facts, isUnchanged }, subject) {
+  if (facts && entered().key === subject.key) {
+    pending.facts = { ...pending.facts, ...facts };
+  } else if (isUnchanged) {
+    showFacts();
+  }
+  updateAction();
+  $("action-problem").textContent = visible(problem);
+}
+
+/** Shows an outcome above the view. It replaces only the results that were there before its dialog covered them. */
+function showResult({ seenResults }, { text, notes, problem }, title) {
+  for (const result of seenResults) result.remove();
+  const attributes = { class: problem ? "bad" : null };
+  $("result").append(element("div", attributes, title, problem ?? text, notes));
 }
 
 $("action").addEventListener("submit", perform);
@@ -280,3 +239,4 @@ $("action").addEventListener("input", () => {
 });
 $("key").addEventListener("input", showFacts);
 $("action-sign-in").addEventListener("click", openSignIn);
+$("dismiss").addEventListener("click", () => $("result").replaceChildren());

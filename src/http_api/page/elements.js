@@ -1,16 +1,22 @@
 // Builds DOM elements and tables. Client-supplied strings only ever become text nodes, never HTML.
 
+import { visible } from "./names.js";
 import { request } from "./state.js";
-import { visible } from "./text.js";
 import { exactTime, timeText } from "./times.js";
 
 export const $ = (id) => document.getElementById(id);
 /** The click handler of each button in the view. One delegated listener in main.js calls them. */
 export const clicks = new WeakMap();
-/** The sort column and direction that the user has chosen, by table title. */
+/** The sort column and direction that the user has chosen, by table title, at the current place. */
 const orders = new Map();
 /** The titles of the tables that show all their rows. */
 const expanded = new Set();
+
+/** Resets the sort order and the length of all tables. The tables of another key have the same titles. */
+export function resetTables() {
+  orders.clear();
+  expanded.clear();
+}
 
 /** Creates an element. Attributes and children that are false, null or undefined are left out. */
 export function element(name, attributes, ...children) {
@@ -36,6 +42,13 @@ export function button(id, label, click, attributes = {}) {
   clicks.set(created, click);
   return created;
 }
+
+/**
+ * Returns a link to another page, which opens in a new tab. If this tab navigated away, Chromium could discard the state
+ * of its history entry, and going back would sign the user out.
+ */
+export const externalLink = (href, label) =>
+  element("a", { href, target: "_blank", rel: "noopener noreferrer" }, label);
 
 export const note = (text, kind = "") =>
   element("span", { class: `note ${kind}` }, text);
@@ -107,14 +120,18 @@ function tableHead(
   const order = orders.get(title);
   const current = direction ?? (order?.column === column && order.direction);
   const sortHere = () => {
-    // The first click sorts numbers in descending order and strings in ascending order. Later clicks reverse it.
-    const isDescending = current
-      ? current === "ascending"
-      : typeof value(firstRow) === "number";
-    orders.set(title, {
-      column,
-      direction: isDescending ? "descending" : "ascending",
-    });
+    // The first click sorts numbers in descending order and strings in ascending order. The second reverses that, and
+    // the third restores the server's order.
+    const cycle =
+      typeof value(firstRow) === "number"
+        ? ["descending", "ascending"]
+        : ["ascending", "descending"];
+    const next = cycle[cycle.indexOf(current) + 1];
+    if (next) {
+      orders.set(title, { column, direction: next });
+    } else {
+      orders.delete(title);
+    }
     request("render");
   };
   const attributes = {
@@ -136,7 +153,7 @@ function tableHead(
  * Returns a section with a table, or null if there are no rows.
  *
  * A column has a `title` and a `cell` function. With `value`, it is sorted in the browser; with `sort` and `direction`,
- * by the server. An `isMinor` column is hidden on phones, and an `isOptional` one if all its cells are empty. The ARIA
+ * by the server. An `isOptional` column is hidden if all its cells are empty. The ARIA
  * roles are explicit, because the phone layout's CSS would remove the implicit ones.
  */
 export function table(
@@ -152,14 +169,14 @@ export function table(
     (column) => !column.isOptional || hasText(column),
   );
   const cells = (row) =>
-    columns.map(({ title, value, cell = value, isMinor }) => {
+    columns.map(({ title, value, cell = value }) => {
       const content = element("div", {}, cell(row));
       return element(
         "td",
         {
           role: "cell",
           "data-title": title,
-          class: content.textContent ? isMinor && "minor" : "empty",
+          class: !content.textContent && "empty",
         },
         content,
       );

@@ -1,9 +1,10 @@
 // Shows which server this is, and the links to the views.
 
 import { base } from "./api.js";
-import { $, element, patch } from "./elements.js";
+import { $, element, externalLink, patch } from "./elements.js";
+import { shownKey, visible } from "./names.js";
 import { currentPlace, homePrefix, link, state } from "./state.js";
-import { counted, seconds, shownKey, visible } from "./text.js";
+import { counted, seconds } from "./text.js";
 import { exactTime } from "./times.js";
 
 /** How long the banner about a failover is shown. */
@@ -28,7 +29,7 @@ function metricsLink(address) {
     url.hostname = location.hostname;
   if (isLoopback(url.hostname) && !isLoopback(location.hostname))
     return element("span", {}, `metrics at ${address} on the server`);
-  return element("a", { href: url }, "Metrics");
+  return externalLink(url, "Metrics");
 }
 
 function serverFacts({
@@ -48,7 +49,7 @@ function serverFacts({
     ),
     partition && element("span", {}, `partition ${partition}`),
     metrics_address && metricsLink(metrics_address),
-    element("a", { href: `${base}/openapi.json` }, "API"),
+    externalLink(`${base}/openapi.json`, "API"),
   ].filter(Boolean);
 }
 

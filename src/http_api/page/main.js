@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { updateAction } from "./dialog.js";
-import { $, clicks, patch } from "./elements.js";
+import { $, clicks, patch, resetTables } from "./elements.js";
 import { renderHeader } from "./header.js";
 import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
 import { currentPlace, homePrefix, isForbidden, link, state } from "./state.js";
@@ -73,7 +73,9 @@ async function load() {
       const tookMs = performance.now() - start;
       pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * tookMs));
     }
-    if (!state.data || link(place) !== link(state.place)) state.extra = null;
+    const isOtherPlace = link(place) !== link(state.place);
+    if (isOtherPlace) resetTables();
+    if (!state.data || isOtherPlace) state.extra = null;
     state.needsToken = false;
     state.data = data;
     state.place = place;
@@ -145,7 +147,7 @@ function render() {
   }
   view.classList.toggle("stale", Boolean(state.problem) || state.isPaused);
   // Only set the text if it has changed, because screen readers announce an alert each time it is set.
-  const problem = state.signedOut || state.problem;
+  const problem = [state.signedOut, state.problem].filter(Boolean).join(" ");
   if ($("problem").textContent !== problem) $("problem").textContent = problem;
   renderHeader();
   renderSignIn();
@@ -170,7 +172,7 @@ function search() {
   const address = link({
     view: "locks",
     prefix: homePrefix(),
-    search: $("query").value,
+    search: $("query").value.trim(),
   });
   if (place.search) {
     history.replaceState(null, "", address);

@@ -10,10 +10,13 @@ use axum::response::{Html, IntoResponse};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::digest::{SHA256, digest};
 
+use crate::text::{lookalike_pattern, suspicious_pattern};
+
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(
     include_str!("state.js"),
     include_str!("times.js"),
+    include_str!("names.js"),
     include_str!("text.js"),
     include_str!("endings.js"),
     include_str!("api.js"),
@@ -24,7 +27,9 @@ const SCRIPT: &str = concat!(
     include_str!("session.js"),
     include_str!("header.js"),
     include_str!("consequences.js"),
+    include_str!("checks.js"),
     include_str!("actions.js"),
+    include_str!("execution.js"),
     include_str!("dialog.js"),
     include_str!("views/parts.js"),
     include_str!("views/blockers.js"),
@@ -51,7 +56,9 @@ struct Page {
 static PAGE: LazyLock<Page> = LazyLock::new(|| {
     // Normalize line endings, as browsers do before they compute the hash.
     let style = STYLE.replace("\r\n", "\n");
-    let script = without_imports(SCRIPT);
+    let script = without_imports(SCRIPT)
+        .replace("SUSPICIOUS_PATTERN", &suspicious_pattern())
+        .replace("LOOKALIKE_PATTERN", &lookalike_pattern());
     let hash = |text: &str| BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes()));
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; img-src data:; base-uri 'none'; \

@@ -12,8 +12,8 @@
 import { base, call } from "./api.js";
 import { $ } from "./elements.js";
 import { readInvitation } from "./invitation.js";
+import { visible } from "./names.js";
 import { request, state } from "./state.js";
-import { visible } from "./text.js";
 
 const STORAGE_KEY = `ticketlock ${base}`;
 /** The random bytes with which the stored token is XORed. */
@@ -92,7 +92,7 @@ export function renderSignIn() {
   if (!$("sign-in").matches(":modal")) $("sign-in").open = state.needsToken;
 }
 
-/** Returns the token of what the user has pasted, if the server accepts it. */
+/** Returns the `token` of what the user has pasted, and the summary of the `server`, if that accepts it. */
 async function checkedToken(text) {
   const invitation = readInvitation(text);
   const token = invitation?.token ?? text.trim();
@@ -101,24 +101,27 @@ async function checkedToken(text) {
       "This is not a valid access token. Expected printable ASCII characters.",
     );
   try {
-    state.server = await call("server", {}, { token });
+    return { token, server: await call("server", {}, { token }) };
   } catch (error) {
     if (invitation && error.status === 401)
       error.message += ` This invitation is for ${visible(invitation.endpoints.join(", "))}. If that address is this server, ask for a new invitation.`;
     throw error;
   }
-  return token;
 }
 
 async function signIn(event) {
   event.preventDefault();
-  let token;
-  try {
-    token = await checkedToken($("token").value);
-  } catch (error) {
+  const text = $("token").value;
+  const { token, server, error } = await checkedToken(text).catch((error) => ({
+    error,
+  }));
+  // Ignore a late response if the user has changed the field, or has closed the dialog, which clears it.
+  if ($("token").value !== text) return;
+  if (error) {
     $("sign-in-problem").textContent = error.message;
     return;
   }
+  state.server = server;
   acceptToken(token, $("share").checked);
   if (isShared) otherTabs?.postMessage({ token });
 }

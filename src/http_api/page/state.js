@@ -41,10 +41,11 @@ export function currentPlace() {
     reversed: "",
     offset: "",
   };
-  return {
+  const place = {
     ...empty,
     ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))),
   };
+  return { ...place, search: place.search.trim() };
 }
 
 /** Returns the prefixes of the keys for which the user has a permission. */

@@ -1,5 +1,6 @@
-// Formats API values for display and for shell commands.
+// Formats API values for display.
 
+import { shownKey } from "./names.js";
 import { endTime } from "./times.js";
 
 /** Converts a duration such as "75.5s" into a number. A missing one is zero. */
@@ -28,25 +29,6 @@ export const count = (number) => Number(number).toLocaleString();
 
 export const counted = (number, noun) =>
   `${count(number)} ${noun}${Number(number) === 1 ? "" : "s"}`;
-
-/** Quotes and escapes a key that could be mistaken for another one, as `ticketlock ls` does. */
-export function shownKey(key) {
-  // This finds spaces at the ends or in a row, a leading quote, invisible characters, dashes, and Latin next to Greek or Cyrillic letters.
-  const ambiguous =
-    /^[ "]| $| {2}|[\p{DI}\u2010-\u2015\u2028\u2029]|[a-z][\u0370-\u052f]|[\u0370-\u052f][a-z]/iu;
-  if (key === key.normalize("NFKC") && !ambiguous.test(key)) return key;
-  return JSON.stringify(key).replace(
-    /[^ -~]| (?= )/gu,
-    (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`,
-  );
-}
-
-/** Escapes the characters with which a client could hide or reorder the text around its own. */
-export const visible = (text) =>
-  text.replace(
-    /[\p{Cc}\p{Bidi_Control}]/gu,
-    (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`,
-  );
 
 /** True for a manual hold, whether granted or queued. Only the server can set this address. */
 export const isManual = (client) => client.address === "by hand";
@@ -102,24 +84,3 @@ export const covers = ({ prefix, is_exact }, key) =>
 
 export const freezeText = ({ by, reason, until }) =>
   `by ${by || "an operator"} until ${endTime(until)}: ${reason}`;
-
-/**
- * Quotes an argument for POSIX shells and fish, as `ticketlock show` does. Invisible characters become octal escapes.
- */
-export function quoted(text) {
-  if (/^[\w@%+:,./-]+$/.test(text)) return text;
-  const [, option, value] = /^(--\w+=)(.*)$/s.exec(text) ?? [];
-  if (option) return option + quoted(value);
-  const special = /['\\\p{Cc}\p{DI}\u2028\u2029]/gu;
-  // Close the quotes before each special character, and reopen them after it.
-  const inner = text.replace(special, (letter) => `'${shellEscape(letter)}'`);
-  return `'${inner}'`;
-}
-
-/** Escapes a character for use outside shell quotes. */
-function shellEscape(letter) {
-  if (letter === "'" || letter === "\\") return `\\${letter}`;
-  const bytes = [...new TextEncoder().encode(letter)];
-  const octal = bytes.map((byte) => "\\" + byte.toString(8).padStart(3, "0"));
-  return `"$(printf '${octal.join("")}')"`;
-}

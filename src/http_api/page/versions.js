@@ -2,8 +2,8 @@
 //
 // A job is a holder, a waiter, or the result of `pastJob`.
 
-import { element, note } from "./elements.js";
-import { visible } from "./text.js";
+import { element, externalLink, note } from "./elements.js";
+import { visible } from "./names.js";
 
 const COMMIT_LENGTH = 8;
 /** A longer URL is abbreviated to its host and the end of its path. */
@@ -44,12 +44,7 @@ function webLink(text) {
   const end = url.pathname.split("/").filter(Boolean).slice(-2).join("/");
   const label =
     url.href.length > URL_LENGTH_MAX ? `${url.host}/…/${end}` : url.href;
-  const attributes = {
-    href: url.href,
-    target: "_blank",
-    rel: "noopener noreferrer",
-  };
-  return element("a", attributes, label);
+  return externalLink(url.href, label);
 }
 
 export const urlNote = ({ metadata }) =>

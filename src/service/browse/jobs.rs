@@ -10,6 +10,7 @@ use ticketlock_core::job::Skip;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::Time;
 
+use super::Search;
 use crate::service::prefix_set::PrefixSet;
 use crate::service::shard::Priority;
 use crate::service::{History, Recorded, Service};
@@ -30,12 +31,12 @@ impl Service {
         Ok(jobs.into_iter().map(|(_, key)| key).collect())
     }
 
-    /// Returns the keys with recorded runs whose names contain `text`, in any order.
-    pub(crate) async fn search_jobs(&self, prefixes: &PrefixSet, text: &str) -> Result<Vec<Arc<str>>, ApiError> {
+    /// Returns the keys with recorded runs whose names match a search, in any order.
+    pub(crate) async fn search_jobs(&self, prefixes: &PrefixSet, search: &Search) -> Result<Vec<Arc<str>>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
             let first_runs = prefixes.runs_in(rules).filter_map(<[_]>::first);
             let keys = first_runs.map(|run| &run.spec.key);
-            Vec::from_iter(keys.filter(|key| key.contains(text)).cloned())
+            Vec::from_iter(keys.filter(|key| search.is_in(key)).cloned())
         });
         let mut keys = found.await?.concat();
         keys.retain(|key| self.owns_key(key));

@@ -23,6 +23,7 @@ use super::writer::FAILOVER_TIMEOUT;
 use crate::store::types::BoxFuture;
 use crate::system::clock::{Clock, unix_time};
 use crate::system::random::IdSource;
+use crate::text::quoted_name;
 
 /// Operators filter logs by target, so it must not follow the name of this module.
 const LOG_TARGET: &str = "ticketlock::store::journal::database";
@@ -151,8 +152,9 @@ impl<J: Journals> Database<J> {
             let keys = journal.records.keys_in_use();
             if let Some(key) = keys.iter().find(|key| !assignment.owns(name, key)) {
                 return Err(rejection(format!(
-                    "key {key:?} is in use in partition {name}, but the new assignment would give it to another \
-                     partition"
+                    "key {} is in use in partition {name}, but the new assignment would give it to another \
+                     partition",
+                    quoted_name(key)
                 )));
             }
             if name != DEFAULT_PARTITION {
@@ -290,9 +292,10 @@ impl<J: Journals> Database<J> {
         match prefixes.find(|prefix| restored.owns(own, prefix) && !present.assignment.owns(own, prefix)) {
             None => Ok(()),
             Some(prefix) => Err(rejection(format!(
-                "prefix {prefix:?} belongs to this partition in the backup, but to another one in the database. \
+                "prefix {} belongs to this partition in the backup, but to another one in the database. \
                  Restore all partitions before you start a server, using either an empty database or a different \
-                 prefix= in the store URL"
+                 prefix= in the store URL",
+                quoted_name(prefix)
             ))),
         }
     }
@@ -450,9 +453,10 @@ fn adopt_records(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)])
         let prefix = Arc::clone(&scope.prefix);
         if !kept.contains(&(kind, scope)) {
             return Err(rejection(format!(
-                "{kind} {prefix:?} would be lost because it is stored in partition {name}, which would no longer own \
+                "{kind} {} would be lost because it is stored in partition {name}, which would no longer own \
                  the matching keys. Keep the prefix in that partition with `ticketlock partitions --recreate \
-                 PREFIX={name}`"
+                 PREFIX={name}`",
+                quoted_name(&prefix)
             )));
         }
     }
@@ -473,8 +477,8 @@ fn warn_about_moves(received: &[RunTransfer], assignment: &Assignment) {
         };
         tracing::warn!(
             target: LOG_TARGET,
-            "the backup of partition {to} predates the move of prefix {prefix:?} from partition {from}, so the \
-             prefix's recorded runs will be copied from {from}{definitions}"
+            "the backup of partition {to} predates the move of prefix {} from partition {from}, so the \
+             prefix's recorded runs will be copied from {from}{definitions}", quoted_name(prefix)
         );
     }
 }

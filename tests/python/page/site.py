@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import tempfile
 import unittest
+import urllib.parse
 import urllib.request
 from typing import Any
 
@@ -172,6 +173,42 @@ class PageTest(unittest.TestCase):
         )
         first = next(line for line in events if line.startswith(b"data:"))
         return json.loads(first.removeprefix(b"data:"))
+
+    def run_shell(self, command: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command that the page or the CLI has offered, as an operator."""
+        path = f"{os.path.dirname(binary('TICKETLOCK_BIN'))}:{os.environ['PATH']}"
+        return subprocess.run(
+            ["sh", "-c", command],
+            env={**self.environment, "PATH": path, "TICKETLOCK_TOKEN": "ops-token"},
+            cwd=self.folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=BOUND_SECONDS,
+        )
+
+    def output_of(self, command: str) -> str:
+        done = self.run_shell(command)
+        self.assertEqual(done.returncode, 0, f"{command}: {done.stderr}")
+        return done.stdout
+
+    def offered_command(self, label: str, **inputs: str) -> str:
+        """Returns the command that a dialog offers to a user who may not perform its action."""
+        self.open_action(label)
+        for name, value in inputs.items():
+            self.page.locator(f"#{name}").fill(value)
+        command = self.page.locator("#command").inner_text()
+        self.page.keyboard.press("Escape")
+        return command
+
+    def read(self, path: str, **query: str) -> Any:
+        response = self.page.request.get(f"{self.url}/v1/{path}", params={**query})
+        self.assertTrue(response.ok, response.text())
+        return response.json()
+
+    def show_key(self, key: str) -> None:
+        self.page.goto(f"{self.url}/#{urllib.parse.urlencode({'key': key})}")
+        expect(self.page.locator("#verdict")).to_be_visible()
 
     def audit_records(self) -> list[dict[str, Any]]:
         return [

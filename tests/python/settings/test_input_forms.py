@@ -327,12 +327,12 @@ class InputFormsTest(UserFilesTest):
         keys = {
             "café": "café",
             "cafe\u0301": r'"cafe\u{301}"',
-            "café ": r'"caf\u{e9} "',
+            "café ": '"café "',
             "a\u00a0b": r'"a\u{a0}b"',
             "ключ": "ключ",
         }
         for key, shown in keys.items():
             self.check(0, "", "lock", key, "-n", "--detach")
             self.check(0, f"\n{shown} ", "ls")
-        self.check(0, r'key: "caf\u{e9} "', "show", "café ")
+        self.check(0, 'key: "café "', "show", "café ")
         self.check(0, r'"cafe\u{301}" is held', "show", "café")

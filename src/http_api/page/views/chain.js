@@ -20,6 +20,8 @@ import {
 } from "./parts.js";
 
 const HOLDERS_SHOWN = 3;
+/** The server follows a chain for at most this many keys. */
+const STEPS_MAX = 100;
 
 export function holderButtons(key, holder) {
   const names = isManual(holder)
@@ -232,5 +234,9 @@ export function chain(why) {
     element("h2", { class: kind }, title),
     text && element("p", {}, text),
     element("div", { class: "chain" }, keyNode(toTree(why.steps), why)),
+    why.steps.length >= STEPS_MAX &&
+      note(
+        `Only the first ${STEPS_MAX} keys are shown. Open the last one to follow the chain further.`,
+      ),
   );
 }

@@ -16,6 +16,7 @@ import {
   clientName,
   keyLink,
   manualPurpose,
+  mayBeCutOff,
   overdueText,
   startTime,
 } from "./parts.js";
@@ -114,6 +115,7 @@ function manualFinding(row, lock) {
     keys: [row.key],
     what: "Manual hold",
     kind: "manual",
+    isHarmless: Number(row.waiters_total) === 0,
     text: [text, waitingText(row), !row.holder && note(obstacleText(row))],
     when: startTime(first.held ?? first.waited),
   };
@@ -133,32 +135,57 @@ function isLongWait({ holder, waiter, freeze, is_permanent }) {
   return seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
 }
 
+/** Returns the findings, except those whose keys all appear in an earlier one. */
+function withoutRepeats(all) {
+  const seen = new Set();
+  return all.filter(({ keys }) => {
+    const isNew = keys.some((key) => !seen.has(key));
+    for (const key of keys) seen.add(key);
+    return isNew;
+  });
+}
+
 /**
- * Returns all findings, most urgent first. Apart from overdue jobs, each key appears only in its most urgent finding.
- * The optional map `locks` has the details of some keys.
+ * Returns all findings, most urgent first. A key can have one about its present state and one about its past, so that
+ * an earlier failure never hides a stuck queue. The optional map `locks` has the details of some keys.
  */
 export function findings(overview, locks) {
   const { deadlocks, unusual, failed_jobs, losses, manual, longest_waits } =
     overview;
-  const all = [
+  const present = withoutRepeats([
     ...deadlocks.filter((cycle) => !cycle.is_guessed).map(deadlockFinding),
     ...unusual.filter((row) => row.holder).map(unusualFinding),
-    ...failed_jobs.map((run) => endedFinding("Failed job", run)),
-    ...overview.stopped_jobs.map((run) => endedFinding("Stopped job", run)),
-    ...losses.map((loss) => endedFinding("Lost lock", loss)),
     ...manual.map((row) => manualFinding(row, locks?.get(row.key))),
     // Guessed deadlocks come late, so that they do not hide a definite finding about the same keys.
     ...deadlocks.filter((cycle) => cycle.is_guessed).map(deadlockFinding),
     ...longest_waits.filter(isLongWait).map(longWaitFinding),
+  ]);
+  const past = withoutRepeats([
+    ...failed_jobs.map((run) => endedFinding("Failed job", run)),
+    ...overview.stopped_jobs.map((run) => endedFinding("Stopped job", run)),
+    ...losses.map((loss) => endedFinding("Lost lock", loss)),
+  ]);
+  return [
+    // An overdue job does not suppress other findings for its key, because those are likely to be the cause.
+    ...overview.overdue_jobs.map(overdueFinding),
+    ...present.filter((finding) => !finding.isHarmless),
+    ...past,
+    ...present.filter((finding) => finding.isHarmless),
   ];
-  // An overdue job does not suppress other findings for its key, because those are likely to be the cause.
-  const found = overview.overdue_jobs.map(overdueFinding);
-  const seen = new Set();
-  for (const finding of all) {
-    if (!finding.keys.some((key) => seen.has(key))) found.push(finding);
-    for (const key of finding.keys) seen.add(key);
-  }
-  return found;
+}
+
+/** True if the server may have left out keys that need attention. */
+export function mayLackFindings(overview) {
+  const { deadlocks, unusual, manual, losses, overdue_jobs } = overview;
+  // Failed and stopped jobs share one limit.
+  const jobs = [...overview.failed_jobs, ...overview.stopped_jobs];
+  // Frozen keys count, because they can crowd out others. The server lists permanent keys last.
+  const waits = overview.longest_waits.filter(
+    ({ waiter, is_permanent }) =>
+      !is_permanent && seconds(waiter?.waited) >= LONG_WAIT_SECONDS,
+  );
+  const lists = [deadlocks, unusual, manual, losses, overdue_jobs, jobs, waits];
+  return !overview.are_lists_exact || lists.some(mayBeCutOff);
 }
 
 export const findingKeys = ({ keys }) =>

@@ -10,8 +10,9 @@ import {
   resultKind,
 } from "../endings.js";
 import { badge } from "../icons.js";
+import { visible } from "../names.js";
 import { state } from "../state.js";
-import { age, count, membersText, seconds, visible } from "../text.js";
+import { age, count, membersText, seconds } from "../text.js";
 import { exactTime } from "../times.js";
 import { pastJob, urlNote, versionNote, versionText } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
@@ -19,6 +20,7 @@ import {
   clientLink,
   heading,
   keyLink,
+  mayBeCutOff,
   nextOffset,
   overdueText,
   pageLinks,
@@ -49,15 +51,12 @@ function resultCell(runs) {
   const earlier =
     failure &&
     failure !== runs[0] &&
-    note(
-      [
-        "earlier (",
-        moment(failure.time),
-        `): ${endText(failure.event)}`,
-        urlNote(failure.event),
-      ],
-      "minor",
-    );
+    note([
+      "earlier (",
+      moment(failure.time),
+      `): ${endText(failure.event)}`,
+      urlNote(failure.event),
+    ]);
   const corrections = runs.map(({ run }) => run.correction).filter(Boolean);
   return [
     badge(resultKind(runs[0].event), endText(runs[0].event)),
@@ -78,16 +77,13 @@ function skipNotes(skips) {
     .filter((past) => latest.includes(past))
     .map((past) => {
       const parts = [versionText(pastJob(past)), endText(past.event)];
-      return note(
-        [
-          past.skipped ? "latest skip" : "latest miss",
-          " (",
-          moment(past.time),
-          "): ",
-          parts.filter(Boolean).join(", "),
-        ],
-        past.skipped && !isTooLow(past.event) ? "minor" : "",
-      );
+      return note([
+        past.skipped ? "latest skip" : "latest miss",
+        " (",
+        moment(past.time),
+        "): ",
+        parts.filter(Boolean).join(", "),
+      ]);
     });
 }
 
@@ -112,10 +108,10 @@ function presentCell({ key, now }, blockers) {
       is_unusual ? "bad" : "running",
       `running for ${age(seconds(holder.held))}`,
     ),
-    is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad minor"),
+    is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad"),
     versionNote(holder),
     blockerNote(blockers, key),
-    waiters_total > 0 && note(`${count(waiters_total)} waiting`, "minor"),
+    waiters_total > 0 && note(`${count(waiters_total)} waiting`),
   ];
 }
 
@@ -143,7 +139,6 @@ const LAST_RESULT_COLUMN = {
 const RUNS_COLUMN = {
   title: "Runs, latest first",
   cell: ({ runs }) => runs.map(runMark),
-  isMinor: true,
 };
 /** The columns for search results, which do not include a job's current state. */
 export const FOUND_JOB_COLUMNS = [
@@ -163,13 +158,10 @@ const jobColumns = (blockers) => [
   {
     title: "Last run",
     cell: ({ runs: [last] }) =>
-      last && [
-        moment(last.time),
-        note(`took ${age(seconds(last.lasted))}`, "minor"),
-      ],
+      last && [moment(last.time), note(`took ${age(seconds(last.lasted))}`)],
     isNarrow: true,
   },
-  { title: "Client", cell: jobClientCell, isMinor: true },
+  { title: "Client", cell: jobClientCell },
   RUNS_COLUMN,
 ];
 
@@ -209,6 +201,19 @@ function problemsFirst({ overdue, current, jobs, without_runs }) {
   return [...byKey.values()].sort((a, b) => group(a) - group(b));
 }
 
+/** Names the lists that only the first page has, if the server may have truncated them. */
+function truncationText({ overdue, current, without_runs }) {
+  const kinds = [
+    mayBeCutOff(overdue) && "overdue jobs",
+    mayBeCutOff(current) && "running or waiting jobs",
+    mayBeCutOff(without_runs) && "jobs that have never run",
+  ].filter(Boolean);
+  return (
+    kinds.length > 0 &&
+    `This list may not show all ${kinds.join(", or all ")}. Filter by a longer prefix to see the others.`
+  );
+}
+
 export const jobsView = {
   load: ({ prefix, offset }) => listPermitted("jobs", { prefix, offset }),
   loadExtra() {
@@ -220,6 +225,7 @@ export const jobsView = {
     scopeBanner(data.scope),
     table("Jobs", jobColumns(blockers), problemsFirst(data), {
       hasTitle: false,
+      footer: truncationText(data),
     }) ??
       element(
         "p",

@@ -3,6 +3,7 @@
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
+import { shownKey } from "../names.js";
 import {
   age,
   count,
@@ -14,7 +15,6 @@ import {
   modeText,
   obstacleText,
   seconds,
-  shownKey,
 } from "../text.js";
 import { endTime } from "../times.js";
 import { versionCell } from "../versions.js";
@@ -139,7 +139,7 @@ function processCell(client) {
   return [
     versionCell(client),
     command && note(element("code", {}, command)),
-    note(place, "minor"),
+    note(place),
     rest,
   ];
 }
@@ -159,6 +159,7 @@ function actionButtons(lock, client) {
   return buttons(
     actionButton("promote", key, {
       ...client,
+      freeze: lock.freeze,
       others,
       overtaken,
       unlisted: waiters_total - waiters.length,
@@ -281,7 +282,7 @@ export const keyView = {
   async load({ key }) {
     const report = await call("report", { key });
     const { holders, has_pool } = report.lock;
-    const [why, { pool }, { events }, { events: runs }, freezes] =
+    const [why, { pool }, { events, has_more }, { events: runs }, freezes] =
       await Promise.all([
         holders.length > 0 && call("why", { key }),
         has_pool && call("pool", { key }),
@@ -289,7 +290,7 @@ export const keyView = {
         call("history", { key, only_runs: true }),
         loadFreezes(report.lock),
       ]);
-    return { ...report, why, pool, events, runs, freezes };
+    return { ...report, why, pool, events, has_more, runs, freezes };
   },
   render(report) {
     const { summary, lock, why, pool } = report;
@@ -299,14 +300,14 @@ export const keyView = {
     // Only show the lease's expiry for a holder without a stream. A connected one keeps renewing it.
     const lease = (client) => [
       note(membersText(client.members)),
-      note(`fencing token ${client.fencing_token}`, "minor"),
+      note(`fencing token ${client.fencing_token}`),
       unacknowledgedNote(client) ||
         (!client.connected &&
           note(`lease expires in ${age(seconds(client.lease_left))}`)),
     ];
     const place = (client) => [
       note(`queue position ${count(Number(client.position) + 1)}`),
-      note(`ticket ${client.ticket}`, "minor"),
+      note(`ticket ${client.ticket}`),
     ];
     return [
       heading(

@@ -4,6 +4,7 @@ import { call, listPermitted } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge, icon } from "../icons.js";
+import { shownKey } from "../names.js";
 import { link, may } from "../state.js";
 import {
   age,
@@ -14,7 +15,6 @@ import {
   obstacleText,
   scopeText,
   seconds,
-  shownKey,
 } from "../text.js";
 import { versionNote } from "../versions.js";
 import { findings } from "./findings.js";
@@ -162,11 +162,16 @@ function lockColumns(place, { hasFolders, least, found, freezes }) {
   ];
 }
 
+/** Removes the differences in case, as the server does for a search. */
+const folded = (text) => text.normalize().toUpperCase().replaceAll("İ", "I");
+
 /**
  * Returns tables of the jobs, pools and freezes that match a search, and of the key with exactly that name if it only
  * appears in the history.
  */
-function otherMatches({ rows, jobs, pools, freezes }, { search }, past) {
+function otherMatches(data, { search }, past) {
+  const { rows, jobs, jobs_total, pools, pools_total, freezes, freezes_total } =
+    data;
   const names = [
     ...rows.map((row) => row.key.key),
     ...jobs.map((job) => job.key),
@@ -175,14 +180,26 @@ function otherMatches({ rows, jobs, pools, freezes }, { search }, past) {
   const earlier =
     past?.events.length > 0 && !names.includes(search) ? [search] : [];
   const keyColumns = [{ title: "Key", cell: (key) => keyLink(key) }];
+  const text = folded(search);
   const isMatch = ({ prefix, is_exact, reason }) =>
-    prefix.includes(search) ||
-    reason.includes(search) ||
-    (!is_exact && search.startsWith(prefix));
+    folded(prefix).includes(text) ||
+    folded(reason).includes(text) ||
+    (!is_exact && text.startsWith(folded(prefix)));
+  const truncation = (shown, total) => ({
+    footer:
+      total > shown.length &&
+      `Showing ${shown.length} of ${count(total)} matches. Type more of the name to find the others.`,
+  });
   return [
-    table("Jobs", FOUND_JOB_COLUMNS, jobs),
-    table("Pools", keyColumns, pools),
+    table("Jobs", FOUND_JOB_COLUMNS, jobs, truncation(jobs, jobs_total)),
+    table("Pools", keyColumns, pools, truncation(pools, pools_total)),
     table("Freezes", FREEZE_COLUMNS, freezes.filter(isMatch)),
+    freezes_total > freezes.length &&
+      element(
+        "p",
+        { class: "muted" },
+        `Only ${freezes.length} of ${count(freezes_total)} freezes were searched. See the Freezes view for all of them.`,
+      ),
     table("Previously used", keyColumns, earlier),
   ].filter(Boolean);
 }
@@ -204,18 +221,15 @@ const touchesFolder = ({ prefix, is_exact }, folder) =>
   prefix.startsWith(folder) || (!is_exact && folder.startsWith(prefix));
 
 /** Says what the list contains. */
-function listSummary(
-  { keys_total, holders_total, waiters_total },
-  { prefix, search, client },
-  least,
-) {
+function listSummary({ total, rows }, { prefix, search, client }, least) {
+  const { keys_total, holders_total, waiters_total } = total;
   const filter = client
     ? ` used by ${client}`
     : search && ` matching “${search}”`;
   const folder = link({ view: "locks", prefix: search });
   const direct =
     search.endsWith("/") &&
-    keys_total > 0 &&
+    rows.some((row) => row.key?.key.startsWith(search)) &&
     may("inspect", search) &&
     element("a", { href: folder }, `Browse prefix ${shownKey(search)}`);
   const all =
@@ -243,18 +257,18 @@ export const locksView = {
       order: ORDERS.includes(order) ? `KEY_ORDER_${order.toUpperCase()}` : "",
       is_reversed: Boolean(reversed),
     };
-    const [page, { freezes }] = await Promise.all([
+    const [page, { freezes, total }] = await Promise.all([
       listPermitted("browse", query),
       listPermitted("freezes", { prefix }),
     ]);
-    return { ...page, freezes };
+    return { ...page, freezes, freezes_total: total };
   },
   loadExtra: ({ prefix, search }) =>
     search
       ? call("history", { key: search, limit: 1 })
       : listPermitted("overview", { prefix }),
   render(data, place, extra) {
-    const { rows, total, next_offset, scope, freezes, are_counts_exact } = data;
+    const { rows, next_offset, scope, freezes, are_counts_exact } = data;
     const least = are_counts_exact ? "" : "at least ";
     const hasFolders =
       !place.search && !place.client && !ORDERS.includes(place.order);
@@ -279,7 +293,7 @@ export const locksView = {
             !freeze.is_exact && place.prefix.startsWith(freeze.prefix),
         )
         .map(banner),
-      listSummary(total, place, least),
+      listSummary(data, place, least),
       table(
         "Locks",
         lockColumns(place, { hasFolders, least, found, freezes }),

@@ -4,13 +4,20 @@ import { call, listPermitted } from "../api.js";
 import { element, moment, note, table } from "../elements.js";
 import { endText } from "../endings.js";
 import { badge, icon } from "../icons.js";
+import { quoted } from "../names.js";
 import { link, proposedPrefix, state } from "../state.js";
-import { count, freezeText, isFree, quoted } from "../text.js";
+import { count, freezeText, isFree } from "../text.js";
 import { pastJob, versionCell } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
-import { findingKeys, findings } from "./findings.js";
+import { findingKeys, findings, mayLackFindings } from "./findings.js";
 import { graphs } from "./graphs.js";
-import { frozenKeys, heading, keyLink, scopeBanner } from "./parts.js";
+import {
+  frozenKeys,
+  heading,
+  keyLink,
+  mayBeCutOff,
+  scopeBanner,
+} from "./parts.js";
 import { correctedSkipNote } from "./record.js";
 
 /** The minimum height of a row. Dividing the window's height by it gives enough rows to fill the window. */
@@ -25,7 +32,7 @@ const findingColumns = (blockers) => [
     title: "Details",
     cell: (row) => [row.text, blockerNote(blockers, row.keys[0])],
   },
-  { title: "When", cell: (row) => row.when, isNarrow: true, isMinor: true },
+  { title: "When", cell: (row) => row.when, isNarrow: true },
 ];
 
 /**
@@ -45,6 +52,16 @@ function sideList(title, kind, items, none) {
     items.length ? list : note(none),
   );
 }
+
+/** Returns the item that ends a list in the sidebar if the server may have truncated it. `view` has the others. */
+const cutOffItems = (rows, view) =>
+  mayBeCutOff(rows)
+    ? [
+        note(
+          `Only the first ${rows.length} are shown. See the ${view} view for all of them.`,
+        ),
+      ]
+    : [];
 
 const freezeItem = (freeze) => [frozenKeys(freeze), note(freezeText(freeze))];
 
@@ -125,10 +142,10 @@ function firstSteps({ prefix }) {
 }
 
 /** Returns the table of the findings, or a banner if there are none. */
-function attention(found, { are_lists_exact }, blockers) {
+function attention(found, data, blockers) {
   const partial =
-    !are_lists_exact &&
-    "This list may be incomplete because there are too many keys for the server to check them all. Filter by a longer prefix to narrow the search.";
+    mayLackFindings(data) &&
+    "This list may be incomplete because there are too many keys for the server to check or list them all. Filter by a longer prefix to narrow the search.";
   if (!found.length)
     return element(
       "p",
@@ -188,15 +205,21 @@ export const overviewView = {
           sideList(
             "Freezes",
             "frozen",
-            data.freezes.map(freezeItem),
+            [
+              ...data.freezes.map(freezeItem),
+              ...cutOffItems(data.freezes, "Freezes"),
+            ],
             "Nothing is frozen.",
           ),
           sideList(
             "Skipped deployments",
             "skipped",
-            data.skipped_jobs.map((skip) =>
-              skipItem(skip, extra?.skippedLocks),
-            ),
+            [
+              ...data.skipped_jobs.map((skip) =>
+                skipItem(skip, extra?.skippedLocks),
+              ),
+              ...cutOffItems(data.skipped_jobs, "Jobs"),
+            ],
             "None in the last 24 hours.",
           ),
           emptyPools(extra?.pools),

@@ -2,12 +2,17 @@
 
 import { actionButton } from "../dialog.js";
 import { element, moment, note } from "../elements.js";
+import { shownKey } from "../names.js";
 import { homePrefix, link, rootPrefixes, splitOwner, state } from "../state.js";
-import { age, count, modeText, scopeText, seconds, shownKey } from "../text.js";
+import { age, count, modeText, scopeText, seconds } from "../text.js";
 import { endTime, timeText } from "../times.js";
 
 /** The largest page offset that the server accepts. */
 const OFFSET_MAX = 10000;
+/** The server truncates the lists of the overview, and the additional lists of the jobs view, to this length. */
+const ROWS_MAX = 50;
+
+export const mayBeCutOff = (rows) => rows.length >= ROWS_MAX;
 
 export const buttons = (...children) =>
   element("div", { class: "buttons" }, children);

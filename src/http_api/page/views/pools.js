@@ -1,6 +1,7 @@
 // Pools: their members, who has each, and who waits.
 
 import { listPermitted } from "../api.js";
+import { listedMembers } from "../checks.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge } from "../icons.js";
@@ -71,14 +72,12 @@ function memberColumns(pool) {
 }
 
 /** Returns the initial text for the pool dialog's members field: the pool's capacity, or its member names. */
-function editedMembers({ members, members_total, capacity, is_numbered }) {
+function editedMembers(pool) {
+  const { members, members_total, capacity, is_numbered } = pool;
   if (is_numbered) return String(capacity);
   // If the server has only listed some of the members, sending them back would remove the others.
   if (members.length !== members_total) return "";
-  const names = members
-    .filter((member) => !member.is_removed)
-    .map((member) => member.name)
-    .join(", ");
+  const names = listedMembers(pool).join(", ");
   // Add a comma to a single all-digit name, which would otherwise be read as a capacity.
   return /^\d+$/.test(names) ? `${names},` : names;
 }
@@ -123,7 +122,11 @@ export function poolSection(pool, title, summary) {
   const { key, members, members_total } = pool;
   const actions = buttons(
     actionButton("reserve", key, { title: key }),
-    actionButton("pool set", key, { title: key, members: editedMembers(pool) }),
+    actionButton("pool set", key, {
+      title: key,
+      pool,
+      members: editedMembers(pool),
+    }),
     actionButton("pool remove", key, { title: key }),
   );
   return element(
@@ -145,7 +148,7 @@ export const poolsView = {
     heading(
       "Pools",
       place,
-      actionButton("pool set", place.prefix, { asksKey: true }),
+      actionButton("new pool", place.prefix, { asksKey: true }),
     ),
     scopeBanner(scope),
     pools.map((pool) =>

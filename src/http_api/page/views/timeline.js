@@ -96,5 +96,10 @@ export function timeline(report, live) {
       isNarrow: true,
     },
   ];
-  return table("Timeline", columns, entries, { rowsShown: 10 });
+  return table("Timeline", columns, entries, {
+    rowsShown: 10,
+    footer:
+      report.has_more &&
+      "Older entries are not shown. To see them, run ticketlock history with a higher --limit.",
+  });
 }
