@@ -326,8 +326,7 @@ impl Protocol {
         items.shrink_to(ITEMS_CAPACITY_MAX);
         self.items = items;
 
-        let is_waiting = |call| self.session.is_waiting(call);
-        if self.turn_notices.poll_due(context, self.service.clock(), is_waiting) {
+        if self.turn_notices.poll_due(context, self.service.clock(), &self.session) {
             self.buffer.message_mut().turn_notice = true;
         }
 
@@ -401,7 +400,7 @@ impl Protocol {
 
             StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(std::mem::take(result)),
             StreamItem::TurnNotice => {
-                self.turn_notices.start(id, self.service.clock().now());
+                self.turn_notices.start(id, self.service.clock().now(), &self.session);
                 self.buffer.message_mut().turn_notice = true;
             }
             StreamItem::Draining(left) => self.buffer.set_draining(*left),

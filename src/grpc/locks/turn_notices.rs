@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use ticketlock_core::session::TURN_NOTICE_PERIOD;
 use ticketlock_core::types::Time;
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::service::Clock;
+use crate::service::{Clock, Session};
 
 /// The time from a client's message to its next notice. With the round trip, it must stay below the 20 ms for which a
 /// message allows a final grant.
@@ -23,6 +24,8 @@ pub(super) struct TurnNotices {
     ///
     /// Bound: the notices of one `TURN_NOTICE_PERIOD`.
     calls: VecDeque<(u64, Time)>,
+    /// Held while there are `calls`.
+    permit: Option<OwnedSemaphorePermit>,
     /// When to send the next notice. `None` until the client has answered the previous one.
     due_at: Option<Time>,
     /// May expire before `due_at`, because a busy client would otherwise reset it with each message.
@@ -30,8 +33,14 @@ pub(super) struct TurnNotices {
 }
 
 impl TurnNotices {
-    /// Records the shard's notice for `call`, which the caller sends now.
-    pub(super) fn start(&mut self, call: u64, now: Time) {
+    /// Records the shard's notice for `call`, which the caller sends now. If too many other sessions are repeating
+    /// theirs, this one is not repeated.
+    pub(super) fn start(&mut self, call: u64, now: Time, session: &Session) {
+        self.permit = self.permit.take().or_else(|| session.permit_to_repeat_notices());
+        if self.permit.is_none() {
+            return;
+        }
+
         while self.calls.front().is_some_and(|(_, until)| *until <= now) {
             self.calls.pop_front();
         }
@@ -49,23 +58,21 @@ impl TurnNotices {
 
     /// Returns true if the caller must send a notice now. Otherwise, wakes the task when the next one is due.
     #[inline]
-    pub(super) fn poll_due(
-        &mut self,
-        context: &mut Context<'_>,
-        clock: Clock,
-        is_waiting: impl Fn(u64) -> bool,
-    ) -> bool {
-        let Some(due_at) = self.due_at else { return false };
+    pub(super) fn poll_due(&mut self, context: &mut Context<'_>, clock: Clock, session: &Session) -> bool {
+        if self.calls.is_empty() {
+            return false;
+        }
 
         // One notice serves all of the session's requests, so only the newest that still waits matters.
-        while self.calls.back().is_some_and(|(call, _)| !is_waiting(*call)) {
+        while self.calls.back().is_some_and(|(call, _)| !session.is_waiting(*call)) {
             self.calls.pop_back();
         }
-        if self.calls.back().is_none_or(|(_, until)| *until < due_at) {
+        if self.calls.back().is_none_or(|(_, until)| *until <= clock.now()) {
             *self = Self::default();
             return false;
         }
 
+        let Some(due_at) = self.due_at else { return false };
         while clock.now() < due_at {
             let timer = self
                 .timer

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use ticketlock_core::types::DetachCause;
+use tokio::sync::Semaphore;
 
 use super::shard::{EventQueue, Shards};
 use crate::sync::DashMap;
@@ -18,6 +19,10 @@ use crate::sync::DashMap;
 pub use lock::{LockStream, LockUpdate};
 pub use session::Session;
 pub use watch::WatchStream;
+
+/// Bound: the sessions that repeat a turn notice at one time, each up to 100 times per second. Without a limit, a
+/// thousand idle waiters would keep a core busy with notices alone.
+const REPEATING_SESSIONS_MAX: usize = 32;
 
 /// A callback that inspects the connection and returns why a stream ended. It is called when the stream is dropped.
 pub type DetachProbe = Arc<dyn Fn() -> DetachCause + Send + Sync>;
@@ -28,6 +33,7 @@ pub(super) struct Sessions {
     open: DashMap<u64, Arc<EventQueue>>,
     /// Randomly seeded, because clients choose their call IDs, which are used as hash keys.
     hasher: FixedState,
+    repeating_notices: Arc<Semaphore>,
 }
 
 impl Sessions {
@@ -36,6 +42,7 @@ impl Sessions {
             hasher: FixedState::with_seed(shards.context.ids.draw()),
             shards,
             open: DashMap::default(),
+            repeating_notices: Arc::new(Semaphore::new(REPEATING_SESSIONS_MAX)),
         }
     }
 

@@ -12,6 +12,7 @@ use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
 use ticketlock_core::output::Event;
 use ticketlock_core::types::{Stream, StreamId, StreamKind};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{DetachProbe, Sessions};
 use crate::service::shard::{
@@ -143,6 +144,11 @@ impl Session {
     /// True if `call` is the ID of a lock request that has neither been granted nor ended.
     pub(crate) fn is_waiting(&self, call: u64) -> bool {
         self.locks.get(&call).is_some_and(|lock| !lock.is_holding)
+    }
+
+    /// Returns a permit to repeat turn notices, unless other sessions hold them all.
+    pub(crate) fn permit_to_repeat_notices(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.sessions.repeating_notices).try_acquire_owned().ok()
     }
 
     /// Requests a lock, or attaches to an earlier request with the same request ID. All of the lock's events are tagged
