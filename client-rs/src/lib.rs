@@ -100,8 +100,7 @@
 //! | `lock_wait` | until the grant or refusal | `key`, `result` of a refusal, `blocker` (the holder's owner name) |
 //! | `lock_hold` | from the grant until the unlock | `key`, `fencing_token`, `result` |
 //!
-//! `result` is that of the [`Observation`]. A callback runs inside `lock_hold`; with several keys, inside that of the
-//! first. The code that holds a [`Guard`] stays in its own span.
+//! `result` is that of the [`Observation`]. Your own code, including a callback, stays in the caller's span.
 //!
 //! # Internals
 //!

@@ -11,7 +11,7 @@ use test_support::server::{config, connect, serve, start_server};
 use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, ClientBuilder, Error, LockBuilder, Obstacle, OnDisconnect, Outcome, blocking};
 
-use crate::logs::{Log, LogTurn};
+use crate::logs::LogTurn;
 
 /// The observations so far, each as `KEY KIND RESULT`, followed by the blocker's owner if there is one.
 #[derive(Clone, Default)]
@@ -156,15 +156,11 @@ async fn the_observer_never_runs_on_the_thread_that_renews() {
 
 #[test]
 fn the_blocking_client_reports_its_locks() {
-    let log = Log::start();
     let server = ServerProcess::start();
     let events = Events::default();
     let client = blocking::Client::build(events.builder(&server.endpoint).owner("me")).expect("connected");
 
-    let work = |_: &_, _: &_| {
-        tracing::info!(target: "ticketlock_client::test", "working");
-        client.try_lock("k", |lock| lock).map(drop)
-    };
+    let work = |_: &_, _: &_| client.try_lock("k", |lock| lock).map(drop);
     client.run("k", |lock| lock, work).expect_err("held");
     let expected = [
         "k Waiting",
@@ -174,7 +170,6 @@ fn the_blocking_client_reports_its_locks() {
         "k Released FAILURE",
     ];
     assert_eq!(events.take(), expected);
-    assert_eq!(log.count("lock_hold{key=\"k\""), 1);
 
     let guard = client.lock("k", |lock| lock).expect("free");
     let panicking = std::thread::spawn(move || {

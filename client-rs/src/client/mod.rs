@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
-use tracing::Instrument as _;
 
 use crate::Error;
 use crate::client::builder::ClientBuilder;
@@ -244,7 +243,7 @@ impl Client {
 
         let mut enclosing = Enclosing::current();
         enclosing.push(Arc::clone(&client), &guard);
-        let working = while_held(&guard, &client.closing, async { work(&guard).await }).instrument(guard.span());
+        let working = while_held(&guard, &client.closing, async { work(&guard).await });
         let done = tokio::select! {
             biased;
             reason = guard.lost() => return Err(Error::Lost(reason)),

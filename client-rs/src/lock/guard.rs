@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tracing::Span;
-
 use crate::Error;
 use crate::lock::observed::{HoldSlot, ObservedHold, ObservedWait};
 use crate::lock::options::LockOptions;
@@ -60,11 +58,6 @@ impl Guard {
         for (guard, hold) in guards.iter_mut().zip(holds) {
             guard.observed = Some(Box::new(hold));
         }
-    }
-
-    /// Returns the span in which the lock's callback runs.
-    pub(crate) fn span(&self) -> Span {
-        self.observed.as_ref().map_or_else(Span::none, |hold| hold.span())
     }
 
     /// Call this before an unlock. Dropping the result reports the end of the hold.

@@ -198,12 +198,6 @@ impl Drop for ObservedWait {
 pub(crate) struct HoldSlot(Mutex<Option<Box<ObservedHold>>>);
 
 impl HoldSlot {
-    /// Returns the span of the hold, which is disabled once the hold has ended.
-    pub(crate) fn span(&self) -> Span {
-        let hold = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        hold.as_ref().map_or_else(Span::none, |hold| hold.lock.span.clone())
-    }
-
     /// Ends the hold, unless it has ended already. Call this before the unlock, and drop the result after it.
     pub(crate) fn end(&self, outcome: OutcomeStatus) -> Option<Box<ObservedHold>> {
         let mut hold = self.take()?;

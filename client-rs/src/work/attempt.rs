@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::runtime::Runtime;
-use tracing::{Instrument as _, Span};
 
 use super::ending::{AtEnd, Ending, Release, judge_release};
 use super::error::{Interruption, RunError};
@@ -37,7 +36,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, E>>>(
         Err(refusal) => return Ending::refused(refusal, caller.interruption()),
     };
 
-    let working = async { work(locks.guards.clone(), locks.stop()).await }.instrument(locks.span());
+    let working = async { work(locks.guards.clone(), locks.stop()).await };
     let working = AssertUnwindSafe(working).catch_unwind();
     let ended = enclosing.around(locks.stop().around(working)).await;
 
@@ -65,7 +64,7 @@ pub(crate) fn run_blocking<T, E>(
     let (locks, enclosing) = runtime.block_on(acquiring).map_err(RunError::NotBegun)?;
 
     let guard = locks.guards.clone().remove(0);
-    let working = AssertUnwindSafe(|| locks.span().in_scope(|| work(&guard, &locks.stop())));
+    let working = AssertUnwindSafe(|| work(&guard, &locks.stop()));
     let ended = enclosing.around_blocking(|| locks.stop().around_blocking(|| catch_unwind(working)));
 
     runtime.block_on(locks.release(ended)).conclude()
@@ -123,11 +122,6 @@ impl<'a> WorkLocks<'a> {
 
     fn stop(&self) -> Stop {
         self.linked_stop.stop.clone()
-    }
-
-    /// Returns the span in which the callback runs: that of the first lock's hold.
-    fn span(&self) -> Span {
-        self.guards.first().map_or_else(Span::none, |guard| guard.span())
     }
 
     /// Releases the locks after the callback has exited with the result `ended`. If the callback panicked, resumes the

@@ -25,9 +25,9 @@ type RunFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, RunError<E, T>>> + 
 
 /// A pending `run`, `run_many` or `lead` call. Await it, or use [`until`](Self::until) to add a cancellation signal.
 ///
-/// The callback runs as a task on the caller's tokio runtime, in a [span](crate#spans) below the caller's. Dropping the
-/// future removes the request from the queue. A callback that has already started is cancelled through [`Stop`], and
-/// keeps its locks until it exits.
+/// The callback runs as a task on the caller's tokio runtime, in the caller's tracing span. Dropping the future removes
+/// the request from the queue. A callback that has already started is cancelled through [`Stop`], and keeps its locks
+/// until it exits.
 ///
 /// If a callback starts a nested run and drops it, as `select!` or `try_join!` may do, the outer locks stay held until
 /// the nested run exits, for at most one additional lease period. Tasks that the callback spawns are independent of it.

@@ -88,7 +88,8 @@ async fn check_telemetry() {
 
     for caller in [slow, spans.find("borrowing", None)] {
         assert!(spans.find("lock_wait", Some(&caller)).links.is_empty());
-        spans.find("query", Some(&spans.find("lock_hold", Some(&caller))));
+        spans.find("lock_hold", Some(&caller));
+        spans.find("query", Some(&caller));
     }
 
     let metrics = prometheus.render();
