@@ -382,7 +382,7 @@ AFFECTED = {
     "pipelines/*": ["pipelines", "format", "lint"],
     "tests/pipelines/*": ["pipelines", "format", "lint"],
     "packaging/helm/*": ["chart"],
-    "docs/decisions/*": [],
+    "design/*": [],
     "docs/reference/alerts.md": ["slow", "long"],
     "docs/*": ["workspace", "quick", "slow", "chart", "pipelines"],
     "ARCHITECTURE.md": [],

@@ -146,7 +146,7 @@ fn the_index_lists_all_pages() {
     let unlisted = files
         .iter()
         .filter_map(|file| file.path.strip_prefix("docs/"))
-        .filter(|page| *page != "README.md" && !page.starts_with("decisions/") && !listed.contains(page));
+        .filter(|page| *page != "README.md" && !listed.contains(page));
     check(
         unlisted
             .map(|page| format!("docs/README.md: `{page}` is not listed"))
@@ -159,7 +159,7 @@ fn the_index_lists_all_pages() {
 fn broken_references_are_detected() {
     for (text, expected) in [
         (
-            "[a](reference/errors.md), [`b`](../README.md#ticketlock), [c](decisions)",
+            "[a](reference/errors.md), [`b`](../README.md#ticketlock), [c](reference)",
             0,
         ),
         ("## The `first` step?\n[a](#the-first-step)", 0),

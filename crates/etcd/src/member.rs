@@ -1,7 +1,7 @@
 //! The connection for one configured endpoint, and its replacement when it stops responding.
 //!
 //! A DNS name or a load balancer can hide several members behind one endpoint. A hung or partitioned member keeps its
-//! connections open, so only a new connection can reach the others. See `docs/decisions/hedged-etcd-requests.md`.
+//! connections open, so only a new connection can reach the others. See `design/hedged-etcd-requests.md`.
 
 use std::error::Error as _;
 use std::net::IpAddr;

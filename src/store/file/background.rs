@@ -3,7 +3,7 @@
 //!
 //! Invariant: whenever such an entry may be missing from the database, the database contains a durable marker
 //! (`UnsyncedMarker`). The witness names the database's newest entry only if no such entry is missing.
-//! `docs/decisions/syncing-in-the-background.md` explains both.
+//! `design/syncing-in-the-background.md` explains both.
 
 use std::io;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! Invariant: a server that knows of a rollback grants nothing while a client may still rely on a lease or lock delay
 //! that this server committed and that is missing from the journal, unless the journal records that an operator ended
 //! the pause. The server writes the pause's deadline into its entries, so the next active server waits for the
-//! remainder. See `docs/decisions/pausing-after-a-rollback.md` for the rationale.
+//! remainder. See `design/pausing-after-a-rollback.md` for the rationale.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@
 //! it fails, they can use the *remembered* addresses from the last DNS answer.
 //!
 //! Invariant: callers only use a remembered address after checking that it serves the store they know. It may belong to
-//! another store by now, which would grant the same locks. See `docs/decisions/remembered-addresses.md`.
+//! another store by now, which would grant the same locks. See `design/remembered-addresses.md`.
 
 mod database;
 

@@ -1,7 +1,7 @@
 //! The renewal fast path: renews a lease without a commit if the committed record already covers it (rules G8, T10).
 //!
 //! Invariant: the server confirms a lease only if a recovery would keep the hold at least as long, no matter which of
-//! the pending steps are committed by then. See `docs/decisions/one-sync-for-a-hand-over.md` for the rationale.
+//! the pending steps are committed by then. See `design/one-sync-for-a-hand-over.md` for the rationale.
 
 use core::time::Duration;
 

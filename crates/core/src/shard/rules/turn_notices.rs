@@ -1,6 +1,6 @@
 //! Asks the next waiter for a message shortly before its turn, so that its grant can be final (rule G9).
 //!
-//! No lease depends on a turn notice. `docs/decisions/final-grants.md` explains the benefit and the cost.
+//! No lease depends on a turn notice. `design/final-grants.md` explains the benefit and the cost.
 
 use core::time::Duration;
 
