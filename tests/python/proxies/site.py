@@ -21,6 +21,13 @@ from proxies.stream_relay import Relay
 SITE_NUMBERS = itertools.count(1)
 
 
+def next_host() -> str:
+    """Returns a loopback address for one proxy, so that nobody takes its ports while it restarts."""
+    return (
+        f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{next(SITE_NUMBERS)}"
+    )
+
+
 def call(
     url: str, fields: dict | None = None, headers: dict[str, str] | None = None
 ) -> tuple[int, bytes]:
@@ -51,8 +58,7 @@ class Site:
         standby: bool = False,
         relays: bool = False,
     ) -> None:
-        # A loopback address of its own, so that nobody takes the ports while the proxy restarts.
-        self.host = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{next(SITE_NUMBERS)}"
+        self.host = next_host()
         folder = pathlib.Path(
             stack.enter_context(
                 tempfile.TemporaryDirectory(prefix="ticketlock-proxies-")
