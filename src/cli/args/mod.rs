@@ -68,6 +68,11 @@ pub enum Command {
     /// List the keys that have holders or waiters.
     Ls(LsArgs),
     /// Show the status of one key: its holders and its queue.
+    ///
+    /// If the key has a successful run with --sequence, `show` also warns that the latest deployment may be incomplete
+    /// when one of its later jobs failed, was stopped or lost its lock. Jobs belong to one deployment if they have the
+    /// same sequence, or no sequence and the same commit, as in a rollback. A job that never got the lock causes no
+    /// warning, so look for it with `ticketlock history`.
     Show(ShowArgs),
     /// Explain what is blocking a key, including any deadlock.
     Why(WhyArgs),

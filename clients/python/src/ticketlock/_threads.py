@@ -4,6 +4,13 @@ The event loop renews the locks and signals their loss. It must therefore wait o
 briefly for a log handler (`_logs`) or a file (`_reloads`), and must be able to signal a
 loss without starting a thread.
 
+From its first request until `close`, a client has these daemon threads:
+
+- The event loop.
+- A spare, which calls `on_lost` if no other thread can start. At the thread limit, it
+  also connects and refreshes tokens, except while a held lock has `on_lost`.
+- A log thread, which starts with the first background log record.
+
 Under gevent, all threads are greenlets. The event loop therefore avoids asyncio: its
 loop would appear to be the running loop of the application's thread.
 """
