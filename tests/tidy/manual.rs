@@ -90,30 +90,6 @@ fn missing_pages(source: &SourceFile) -> Vec<String> {
         .collect()
 }
 
-/// A recent release has a subsection with its upgrade notes. An old release is itself such a subsection.
-fn has_upgrade_notes(changelog: &str, version: &str) -> bool {
-    changelog.split("\n## ").any(|section| {
-        let is_recent = section.lines().next() == Some(version) && section.contains("\n### Upgrade notes\n");
-        is_recent || section.contains(&format!("\n### {version}\n"))
-    })
-}
-
-/// Finds citations of the form "the VERSION upgrade notes", even across lines, whose notes the changelog lacks.
-fn missing_upgrade_notes(source: &SourceFile, changelog: &str) -> Vec<String> {
-    let parts = source.text.split(|it: char| !it.is_alphanumeric() && it != '.');
-    let words: Vec<&str> = parts.filter(|word| !word.is_empty()).collect();
-    words
-        .windows(3)
-        .filter_map(|window| match window {
-            [version, "upgrade", "notes" | "notes."] => Some(*version),
-            _ => None,
-        })
-        .filter(|version| version.starts_with(|it: char| it.is_ascii_digit()))
-        .filter(|version| !has_upgrade_notes(changelog, version))
-        .map(|version| format!("{}: CHANGELOG.md has no upgrade notes for {version}", source.path))
-        .collect()
-}
-
 /// Goal: each link leads to a file, and each anchor to a heading.
 #[test]
 fn links_and_anchors_exist() {
@@ -125,15 +101,6 @@ fn links_and_anchors_exist() {
 fn named_pages_exist() {
     let sources = SOURCE_ENDINGS.split(' ').flat_map(source_files);
     check(sources.flat_map(|source| missing_pages(&source)).collect());
-}
-
-/// Goal: comments and messages only cite upgrade notes that the changelog still has.
-#[test]
-fn cited_upgrade_notes_exist() {
-    let changelog = read("CHANGELOG.md");
-    let sources = SOURCE_ENDINGS.split(' ').flat_map(source_files);
-    let missing = sources.flat_map(|source| missing_upgrade_notes(&source, &changelog));
-    check(missing.collect());
 }
 
 /// Goal: the index leads to each page of the manual.
@@ -185,15 +152,5 @@ fn broken_references_are_detected() {
                 "{comment}"
             );
         }
-    }
-}
-
-/// Goal: the check detects a release that is missing or has no upgrade notes, even if the citation is wrapped.
-#[test]
-fn missing_upgrade_notes_are_detected() {
-    let changelog = "\n## 0.4.0\n### Fixes\n\n## 0.3.0\n### Upgrade notes\n\n## 0.2.0 and earlier\n### 0.2.0\n";
-    for (version, expected) in [("0.4.0", 1), ("0.3.0", 0), ("0.2.0", 0), ("0.1.0", 1), ("latest", 0)] {
-        let source = source_file("src/a.rs", &format!("// See the {version} upgrade\n// notes."));
-        assert_eq!(missing_upgrade_notes(&source, changelog).len(), expected, "{version}");
     }
 }

@@ -419,7 +419,7 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
         print_message(&format!(
             "the gRPC C library, used by Python, Ruby and C++ stubs, rejects this CA's IP address constraints. To \
              remove the constraints, move {AUTHORITY} and {CERTIFICATE} elsewhere and run `ticketlock init {}` without \
-             --renew. Other clients need no changes: see the 0.6.0 upgrade notes in CHANGELOG.md",
+             --renew. Other clients need no changes: see docs/operate/certificates.md#remove-ip-address-constraints",
             hosts.join(" ")
         ));
     }
