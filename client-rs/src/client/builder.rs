@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::select;
 use rustls::ClientConfig;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::codegen::http::header::{AUTHORIZATION, USER_AGENT};
 
@@ -495,7 +494,7 @@ impl ClientBuilder {
                 observer: self.observer,
                 call_timeout: self.call_timeout.unwrap_or(CALL_TIMEOUT),
                 is_call_timeout_explicit: self.call_timeout.is_some(),
-                unfinished_unlocks: watch::Sender::new(0),
+                unfinished_unlocks: Arc::default(),
                 closing: Arc::default(),
                 last_attach_number: AtomicU64::new(0),
             }),

@@ -83,7 +83,7 @@ impl ClientState {
         let mut client = self.sibling(connections, self.owner.clone(), self.plain_streams);
         // Only the root client follows redirects, and its `flush` waits for the unlocks in all partitions.
         client.routes = None;
-        client.unfinished_unlocks = self.unfinished_unlocks.clone();
+        client.unfinished_unlocks = Arc::clone(&self.unfinished_unlocks);
 
         let mut routes = self.routes().ok_or(Error::Closed)?;
         let client = routes.clients.entry(endpoints).or_insert_with(|| Arc::new(client));

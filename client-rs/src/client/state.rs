@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use crate::Error;
@@ -16,7 +15,7 @@ use crate::net::connections::{Connections, CountedChannel};
 use crate::net::options::TransportOptions;
 use crate::observer::Observer;
 use crate::platform::{Clock, Dial, Random};
-use crate::session::Session;
+use crate::session::{Session, UnlockCount};
 use crate::work::signal::Signal;
 
 /// The state that a client, its clones and its guards share.
@@ -33,7 +32,7 @@ pub(crate) struct ClientState {
     /// True if the application set `call_timeout` explicitly, in which case it also limits DNS resolution.
     pub is_call_timeout_explicit: bool,
     /// The number of pending unlocks. [`Client::flush`] waits until it reaches zero.
-    pub unfinished_unlocks: watch::Sender<usize>,
+    pub unfinished_unlocks: Arc<UnlockCount>,
     /// Raised on close to cancel callbacks. Each active `run`, `run_many` or `lead` call subscribes to this signal, and
     /// [`Client::close`] waits until no subscriber is left.
     pub closing: Arc<Signal>,
@@ -67,7 +66,7 @@ impl ClientState {
             observer: self.observer.clone(),
             call_timeout: self.call_timeout,
             is_call_timeout_explicit: self.is_call_timeout_explicit,
-            unfinished_unlocks: watch::Sender::new(0),
+            unfinished_unlocks: Arc::default(),
             closing: Arc::default(),
             unused_request_ids: Mutex::new(Vec::new()),
             plain_streams,

@@ -29,6 +29,7 @@ mod state;
 mod task;
 #[cfg(test)]
 mod tests;
+mod unlock_count;
 mod unlocks;
 
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
@@ -45,30 +46,7 @@ use crate::types::{Outcome, Unlocked};
 
 use entry::LockObserver;
 use state::SessionState;
-
-/// Counts an unlock as unfinished until this is dropped. [`crate::Client::flush`] waits until the count is zero.
-pub(crate) struct UnfinishedUnlock(Arc<ClientState>);
-
-impl UnfinishedUnlock {
-    pub(crate) fn new(inner: &Arc<ClientState>) -> Self {
-        inner.unfinished_unlocks.send_if_modified(|count| {
-            *count += 1;
-            // Skip the notification, because waiters only care about the count reaching zero.
-            false
-        });
-        Self(Arc::clone(inner))
-    }
-}
-
-impl Drop for UnfinishedUnlock {
-    fn drop(&mut self) {
-        self.0.unfinished_unlocks.send_if_modified(|count| {
-            *count -= 1;
-            // The only waiter is `Client::flush`, which waits for zero.
-            *count == 0
-        });
-    }
-}
+pub(crate) use unlock_count::{UnfinishedUnlock, UnlockCount};
 
 impl LockObserver for StatusWriter {
     type Unlock = UnfinishedUnlock;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::error::{Interruption, RunError};
 use crate::Error;
+use crate::lock::PerKey;
 use crate::lock::options::LockOptions;
 use crate::lock::status::LockStatus;
 use crate::types::refusal::RefusedReason;
@@ -27,7 +28,7 @@ pub(super) struct Ending<T, E> {
     /// The callback of a `once` or `sequence` job exited after its signal, so even `Ok` may mean that it aborted.
     pub is_stopped_job: bool,
     /// One entry per lock. Empty if the callback never started.
-    pub releases: Vec<Release>,
+    pub releases: PerKey<Release>,
 }
 
 /// Whether a lock outlasted its callback, as determined after the unlock.
@@ -88,7 +89,7 @@ impl<T, E> Ending<T, E> {
             revoke: None,
             coming_end: None,
             is_stopped_job: false,
-            releases: Vec::new(),
+            releases: PerKey::new(),
         }
     }
 
