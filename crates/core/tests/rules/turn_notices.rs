@@ -43,29 +43,33 @@ impl Key {
             sessions: Vec::new(),
         };
         for number in 0..count {
-            let session = Arc::new(ClientSession::new(number, true, now).with_turn_notices(true));
-            key.sessions.push(Arc::clone(&session));
-            let options = LockOptions {
-                session: Some(session),
-                ..LockOptions::default()
-            };
-            let spec = LockSpec {
-                request_id: Some(request_id(number)),
-                ..LockSpec::exclusive("k", number.to_string())
-            };
-            let mut request = LockRequest {
-                options,
-                ..request(spec)
-            };
-            request.stream = Some(Stream {
-                id: StreamId(number),
-                kind: StreamKind::Session,
-            });
-            change(number, &mut request);
-            let sent = key.apply(Command::Lock(request));
+            let sent = key.lock(number, |request| change(number, request));
             assert_eq!(sent.notified, [], "a new request has just been heard");
         }
         key
+    }
+
+    fn lock(&mut self, number: u64, change: impl FnOnce(&mut LockRequest)) -> Sent {
+        let session = Arc::new(ClientSession::new(number, true, self.now).with_turn_notices(true));
+        self.sessions.push(Arc::clone(&session));
+        let options = LockOptions {
+            session: Some(session),
+            ..LockOptions::default()
+        };
+        let spec = LockSpec {
+            request_id: Some(request_id(number)),
+            ..LockSpec::exclusive("k", number.to_string())
+        };
+        let mut request = LockRequest {
+            options,
+            ..request(spec)
+        };
+        request.stream = Some(Stream {
+            id: StreamId(number),
+            kind: StreamKind::Session,
+        });
+        change(&mut request);
+        self.apply(Command::Lock(request))
     }
 
     fn apply(&mut self, command: Command) -> Sent {
@@ -136,6 +140,17 @@ fn a_waiter_that_will_still_be_responsive_gets_no_notice() {
     let notified_after = |hold| Key::with_requests(3, |_, _| {}).unlock_after(hold, 0).notified;
     assert_eq!(notified_after(IDLE_MAX / 2), []);
     assert_eq!(notified_after(IDLE_MAX / 2 + MOMENT), [2]);
+}
+
+#[test]
+fn a_request_that_is_next_on_arrival_is_notified() {
+    let notified_after = |hold| {
+        let mut key = Key::with_requests(2, |_, _| {});
+        key.unlock_after(hold, 0);
+        key.lock(2, |_| {}).notified
+    };
+    assert_eq!(notified_after(IDLE_MAX), []);
+    assert_eq!(notified_after(IDLE_MAX + MOMENT), [2]);
 }
 
 #[test]

@@ -19,7 +19,13 @@ impl Shard {
     /// Returns the acknowledgment state for a grant made to this waiter at `now`.
     #[inline]
     pub(super) fn ack_for_grant(&self, index: TicketIndex, now: Time) -> Ack {
-        Ack::for_grant(self.ack_conditions(index, now), now.after(self.config.ack_timeout))
+        // An immediate grant is the response to its request, so the client was alive a moment ago.
+        let conditions = if self.created_ticket == Some(index) {
+            None
+        } else {
+            self.ack_conditions(index, now)
+        };
+        Ack::for_grant(conditions, now.after(self.config.ack_timeout))
     }
 
     /// Returns true if a grant made after `wait` would be final if the session answered its turn notices, but not
@@ -39,13 +45,12 @@ impl Shard {
         Ack::for_grant(if_idle, turn) != Ack::Final && Ack::for_grant(if_responsive, turn) == Ack::Final
     }
 
-    /// Evaluates the conditions for a grant at `now`. Returns `None` if the request is not on a session or did not
-    /// wait. An immediate grant is the response to its request, so the client was alive a moment ago.
+    /// Evaluates the conditions for a waiter's grant at `now`. Returns `None` if the request is not on a session.
     #[inline]
     fn ack_conditions(&self, index: TicketIndex, now: Time) -> Option<AckConditions> {
         let ticket = &self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
-        if !is_on_session || self.created_ticket == Some(index) {
+        if !is_on_session {
             return None;
         }
 
