@@ -12,10 +12,11 @@ from support.paths import ROOT, TARGET
 from manual.examples import (
     LocalTest,
     ManualTest,
-    Terminal,
+    Shown,
     blocks,
     check_output,
     on_terminal,
+    shown_commands,
     zone_at_noon,
 )
 
@@ -47,65 +48,68 @@ TAKES_A_LOCK = re.compile(
 )
 
 
+def quick_start() -> list[Shown]:
+    (transcript,) = blocks("README.md", "console", "Quick start")
+    return shown_commands(transcript)
+
+
 class ReadmeTest(LocalTest):
-    def hold(self) -> Terminal:
+    def hold(self, command: str) -> None:
         """Starts the job that holds the lock. Its `sleep` lasts until `end_sleep`, so that a slow machine cannot miss it."""
+        os.mkfifo(self.folder / "wake")
         (self.folder / "sleep").write_text(
             "#!/bin/sh\necho started\nread -r line <wake\n"
         )
         (self.folder / "sleep").chmod(0o755)
         job = self.start(
-            on_terminal(blocks("README.md", "sh")[1]),
-            PATH=f"{self.folder}:{self.variables['PATH']}",
+            on_terminal(command), PATH=f"{self.folder}:{self.variables['PATH']}"
         )
         job.expect("started")
         self.assertEqual(job.seen, ["started"])
-        return job
 
     def end_sleep(self) -> None:
         self.output_of("echo >wake")
 
-    def test_the_commands_print_what_the_readme_shows(self) -> None:
+    def test_the_quick_start_prints_what_the_readme_shows(self) -> None:
+        serve, tests, holder, waiter, why = quick_start()
         self.assertEqual(
-            blocks("README.md", "sh")[0].split("#")[0].split(),
-            ["cargo", "run", "--", "serve"],
+            [it.command.split("#")[0].strip() for it in (serve, tests)],
+            ["cargo run -- serve", "cargo test --workspace"],
         )
-        os.mkfifo(self.folder / "wake")
-        job, stream, metrics = (
-            block.removeprefix("$ ").split("\n", 1)
-            for block in blocks("README.md", "console")
-        )
+        check_output(serve.output, self.site.server.seen[-1])
 
-        self.hold()
-        waiting = self.start(on_terminal(job[0]))
+        self.hold(holder.command)
+        waiting = self.start(on_terminal(waiter.command))
         waiting.expect("waiting for")
+        check_output(why.output, self.output_of(why.command))
         self.end_sleep()
         status, output = waiting.finish()
         self.assertEqual(status, 0, output)
         # The command draws its line several times, and erases it before the job prints.
         before, first_drawing, *_, after = output.split(ERASE_LINE)
-        check_output(job[1], before + first_drawing)
+        check_output(waiter.output, before + first_drawing)
         self.assertEqual(after, "deploying")
 
-        self.hold()
-        grpcurl = self.start(stream[0])
+    def test_the_stream_has_the_events_that_the_readme_shows(self) -> None:
+        _, _, holder, _, _ = quick_start()
+        (block,) = blocks("README.md", "console", "The `Lock` stream")
+        (stream,) = shown_commands(block)
+
+        self.hold(holder.command)
+        grpcurl = self.start(stream.command)
         grpcurl.expect("queued")
         self.end_sleep()
         grpcurl.expect("granted")
         grpcurl.expect("^}")
         grpcurl.stop()
-        check_output(stream[1], "\n".join(grpcurl.seen))
-
-        (holder,) = self.show("deploy/web")["holders"]
-        self.output_of(
-            f"ticketlock unlock deploy/web --token {holder['fencing_token']}"
-        )
-        check_output(metrics[1], self.output_of(metrics[0]))
+        # The README shows each event on one line.
+        check_output(stream.output, " ".join(grpcurl.seen).replace("} {", "}\n{"))
 
     def test_the_nightly_job_runs_until_it_has_succeeded(self) -> None:
-        (line,) = blocks("README.md", "crontab")
-        command = line.split(maxsplit=5)[-1]
-        script = self.folder / "nightly.sh"
+        page = (ROOT / "docs/guides/scheduled-jobs.md").read_text()
+        (line,) = re.findall(r"^0 3 \* \* \* root (.*)", page, re.MULTILINE)
+        command = line.replace("/usr/local/bin/", "./")
+        script = self.folder / "nightly"
         script.write_text('#!/bin/sh\necho "$STATUS" >>runs\nexit "$STATUS"\n')
         script.chmod(0o755)
 
@@ -116,15 +120,11 @@ class ReadmeTest(LocalTest):
         self.assertEqual((self.folder / "runs").read_text(), "1\n0\n")
 
     def test_curl_shows_the_events(self) -> None:
-        for key, command in [
-            ("deploy/web", blocks("README.md", "sh")[2]),
-            ("jobs/backup", blocks("docs/reference/http.md", "sh")[1]),
-        ]:
-            release = self.take(key)
-            curl = self.start(command)
-            curl.expect('^data: {"queued"')
-            self.output_of(release)
-            curl.expect('^data: {"granted"')
+        release = self.take("jobs/backup")
+        curl = self.start(blocks("docs/reference/http.md", "sh")[1])
+        curl.expect('^data: {"queued"')
+        self.output_of(release)
+        curl.expect('^data: {"granted"')
 
     def test_the_program_is_that_of_the_tested_example(self) -> None:
         (rust,) = blocks("README.md", "rust")
