@@ -339,6 +339,8 @@ public final class Client implements AutoCloseable {
       throws E, InterruptedException {
     Arguments.required("work", work);
     Lock lock = acquire(key, options, Client::awaitForBlock);
+    // The observer may have taken long.
+    lock.requireHeld();
 
     T result;
     try {

@@ -252,7 +252,9 @@ final class Hold implements Ticket.Recipient {
         && sessions.partitions.follow(place.key(), error, connection.servers.current(), hops)) {
       sessions.loop.postLater(Partitions.redirectDelay(hops), this::send);
       hops++;
-    } else if (error.reason().equals("INVALID_METADATA") && sentTerms != options.terms) {
+    } else if (ticket.phase == Phase.ENDED
+        && error.reason().equals("INVALID_METADATA")
+        && sentTerms != options.terms) {
       // The server's limit is below the default, so resend without the observer's metadata.
       sentTerms = options.terms;
       sessions.loop.post(this::send);

@@ -212,6 +212,14 @@ public final class Lock implements AutoCloseable {
     close(null);
   }
 
+  /** Throws unless the lock is still held, and then also releases it. */
+  void requireHeld() {
+    if (!isHeld()) {
+      endWork(Messages.FAILURE);
+      throw ticket.loss("EXPIRED");
+    }
+  }
+
   /** Runs a callback. If the lock is lost, every re-entry fails until the callback exits. */
   <T, E extends Exception> T runBlock(Client.Work<T, E> work) throws E {
     claim.isInBlock = true;

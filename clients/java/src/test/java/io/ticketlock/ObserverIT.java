@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
 
 import io.ticketlock.Observation.Kind;
 import io.ticketlock.v1.Holder;
@@ -247,6 +248,22 @@ class ObserverIT extends WithServers {
     assertTrue(other.unlockToken("k", token));
     Throwable error = assertThrows(ExecutionException.class, call::get).getCause();
     assertEquals(LockLostException.class, error.getClass());
+    expect("WAITING k", "GRANTED k", "LOST k UNLOCKED");
+  }
+
+  @Test
+  void withLockDoesNotStartAfterLossDuringTheObserver() {
+    CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    then =
+        event -> {
+          if (event.kind() == Kind.GRANTED) {
+            other.unlockToken("k", event.fencingToken());
+            lost.join();
+          }
+        };
+    LockOptions options = new LockOptions().onLost(lost::complete);
+    assertThrows(
+        LockLostException.class, () -> client.withLock("k", options, lock -> fail("began")));
     expect("WAITING k", "GRANTED k", "LOST k UNLOCKED");
   }
 
