@@ -33,6 +33,11 @@ pub(crate) fn is_observed(client: &ClientState) -> bool {
     client.observer.is_some() || (SPAN_LEVEL <= STATIC_MAX_LEVEL && SPAN_LEVEL <= LevelFilter::current())
 }
 
+/// Creates a span, except on the thread that renews leases, which a blocked subscriber must not stall.
+fn span_of_caller(create: impl FnOnce() -> Span) -> Span {
+    if is_client_thread() { Span::none() } else { create() }
+}
+
 /// One key of a call, first while it waits and then while it is held.
 struct ObservedLock {
     client: Arc<ClientState>,
@@ -116,7 +121,7 @@ impl ObservedWait {
             client: Arc::clone(client),
             key: key.to_owned(),
             notes: Arc::new(LockNotes::new(Arc::clone(&client.clock), Vec::new())),
-            span: tracing::span!(SPAN_LEVEL, "lock_wait", key, result = Empty, blocker = Empty),
+            span: span_of_caller(|| tracing::span!(SPAN_LEVEL, "lock_wait", key, result = Empty, blocker = Empty)),
             fencing_token: None,
             waited: Duration::ZERO,
         };
@@ -146,7 +151,7 @@ impl ObservedWait {
             });
 
             let key = lock.key.as_str();
-            lock.span = tracing::span!(SPAN_LEVEL, "lock_hold", key, fencing_token, result = Empty);
+            lock.span = span_of_caller(|| tracing::span!(SPAN_LEVEL, "lock_hold", key, fencing_token, result = Empty));
             let hold = ObservedHold {
                 lock,
                 status: status.clone(),
