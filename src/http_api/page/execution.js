@@ -30,7 +30,9 @@ export function commandText(name, subject) {
   // The order is that of `promoteAndFreeze`.
   const freeze = commandLine("freeze", keptKey(subject));
   if (subject.freeze) return `${command} &&\n${freeze}`;
-  return `${freeze} &&\n${command} ||\n${commandLine("thaw", keptKey(subject))}`;
+  // Status 75 means that the waiter has left. After any other failure, it may have been promoted.
+  const thaw = commandLine("thaw", keptKey(subject));
+  return `${freeze} && {\n${command} ||\n{ test $? = 75 && ${thaw}; false; }; }`;
 }
 
 function commandLine(name, subject) {

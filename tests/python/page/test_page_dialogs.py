@@ -173,6 +173,10 @@ class DialogsTest(PageTest):
         self.run_shell(command)
         self.assertEqual(self.freeze_reasons(), [])
 
+        # A promotion whose reply is lost may have been applied.
+        self.run_shell(command.replace("ticketlock promote", "sh -c 'exit 69'"))
+        self.assertEqual(self.freeze_reasons(), ["because"])
+
     def test_commands_accept_names_that_look_like_patterns(self) -> None:
         self.operate("set-pool", key="gpu/*", members=["a", "b"])
         self.show_key("gpu/*")
