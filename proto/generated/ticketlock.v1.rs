@@ -266,7 +266,8 @@ pub struct Queued {
     #[prost(enumeration = "WaitReason", tag = "5")]
     pub reason: i32,
     /// The key's oldest current holder, if it has one. Use it to explain a wait that your own deadline ends, but note that
-    /// the lock may have changed hands since this event. Its `owner` and `metadata` are empty if you may not inspect the key.
+    /// the lock may have changed hands since this event. Its `owner`, `address` and `metadata` are empty if you may not
+    /// inspect the key.
     #[prost(message, optional, boxed, tag = "6")]
     pub holder: ::core::option::Option<::prost::alloc::boxed::Box<Holder>>,
 }

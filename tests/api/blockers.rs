@@ -38,6 +38,7 @@ async fn a_wait_and_its_timeout_name_the_holder() {
         for holder in [&when_queued, &at_timeout] {
             assert_eq!((holder.owner.as_str(), holder.fencing_token), (owner, token));
             assert_eq!(holder.metadata, metadata);
+            assert_eq!(holder.address.is_empty(), owner.is_empty());
         }
         let held = |holder: v1::Holder| holder.held.map(|held| (held.seconds, held.nanos));
         assert!(held(when_queued) < held(at_timeout));

@@ -88,6 +88,7 @@ pub(super) fn visible_holder(view: &HolderView, caller: &Caller) -> v1::Holder {
         Err(_) => v1::Holder {
             owner: String::new(),
             metadata: HashMap::new(),
+            address: String::new(),
             ..holder(view)
         },
     }
@@ -102,6 +103,7 @@ fn visible_obstacle(obstacle: Obstacle, caller: &Caller) -> v1::Obstacle {
         Obstacle::Waiter(view) if is_hidden(&view.spec) => Kind::Waiter(v1::Waiter {
             owner: String::new(),
             metadata: HashMap::new(),
+            address: String::new(),
             ..waiter(&view)
         }),
         Obstacle::Waiter(view) => Kind::Waiter(waiter(&view)),
