@@ -30,6 +30,7 @@ pub fn observe(event: &mut Observation) {
         }
         _ => {}
     }
+    event.metadata.retain(|_, value| !value.is_empty()); // The propagator adds an empty `tracestate`.
 }
 
 pub fn init_telemetry(provider: &SdkTracerProvider) -> Result<PrometheusHandle, Box<dyn Error>> {
