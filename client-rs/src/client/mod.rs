@@ -23,7 +23,7 @@ use crate::client::state::ClientState;
 use crate::lock::enclosing::Enclosing;
 use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
-use crate::lock::{LockBuilder, PerKey, TryLockBuilder};
+use crate::lock::{LockBuilder, TryLockBuilder};
 use crate::types::{LostReason, Outcome, Unlocked};
 use crate::work::borrowing::while_held;
 
@@ -190,7 +190,7 @@ impl Client {
         options: impl Fn(LockBuilder) -> LockBuilder,
     ) -> Result<Vec<Guard>, Error> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let requests = PerKey::from_iter(keys.into_iter().map(|key| options(self.lock(key))));
+        let requests = Vec::from_iter(keys.into_iter().map(|key| options(self.lock(key))));
         let mut group = LockGroup::new(&self.inner, requests, WaitStart::PreviousGrant);
         let update_limit = move |request: &mut LockBuilder| {
             if request.options.wait_limit().is_some() {
@@ -201,7 +201,7 @@ impl Client {
         };
         let acquired = group.acquire(update_limit).await;
         acquired.inspect_err(|error| group.set_error(error))?;
-        Ok(group.guards.into_vec())
+        Ok(group.guards)
     }
 
     /// Runs the `work` callback while holding `lock`, and releases the lock when the callback returns or panics.

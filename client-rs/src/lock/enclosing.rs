@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::state::ClientState;
-use crate::lock::PerKey;
 use crate::lock::guard::Guard;
 use crate::lock::options::{ENCLOSING_KEYS_MAX, LockOptions};
 use crate::lock::status::StatusReader;
@@ -17,7 +16,7 @@ tokio::task_local! {
 
 /// A stack of locks, innermost last. None is released until the code that runs under it has finished.
 #[derive(Clone, Default)]
-pub(crate) struct Enclosing(PerKey<EnclosingLock>);
+pub(crate) struct Enclosing(Vec<EnclosingLock>);
 
 #[derive(Clone)]
 struct EnclosingLock {

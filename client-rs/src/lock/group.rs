@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec;
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -10,11 +11,11 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::Error;
 use crate::client::state::ClientState;
+use crate::lock::LockBuilder;
 use crate::lock::chain::{self, ChainedResult};
 use crate::lock::enclosing::Enclosing;
 use crate::lock::guard::Guard;
 use crate::lock::observed::{ObservedWait, is_observed};
-use crate::lock::{LockBuilder, PerKey};
 use crate::types::LostReason;
 use crate::types::refusal::RefusedReason;
 
@@ -32,14 +33,14 @@ pub(crate) enum WaitStart {
 /// The locks of one call, and the requests still to be granted. Dropping the group releases its locks.
 pub(crate) struct LockGroup<'a> {
     client: &'a ClientState,
-    pub guards: PerKey<Guard>,
+    pub guards: Vec<Guard>,
     /// Detects the loss of an acquired lock while the group waits for the next. Created lazily, because a group with a
     /// single lock does not need it.
     losses: Option<FuturesUnordered<BoxFuture<'static, LostReason>>>,
     /// The task's enclosing locks, followed by the locks that this group has acquired.
     pub enclosing: Enclosing,
     /// The requests that have not been granted yet, in acquisition order.
-    remaining: smallvec::IntoIter<[LockBuilder; 1]>,
+    remaining: vec::IntoIter<LockBuilder>,
     wait_start: WaitStart,
     /// The time from which the next request's timeout is measured, on the client's clock.
     wait_began: Duration,
@@ -53,12 +54,12 @@ pub(crate) struct LockGroup<'a> {
 }
 
 impl<'a> LockGroup<'a> {
-    pub(crate) fn new(client: &'a ClientState, mut requests: PerKey<LockBuilder>, wait_start: WaitStart) -> Self {
+    pub(crate) fn new(client: &'a ClientState, mut requests: Vec<LockBuilder>, wait_start: WaitStart) -> Self {
         let now = client.clock.now();
         let observed = observe(&mut requests, now);
         Self {
             client,
-            guards: PerKey::with_capacity(requests.len()),
+            guards: Vec::with_capacity(requests.len()),
             losses: None,
             enclosing: Enclosing::current(),
             remaining: requests.into_iter(),

@@ -20,7 +20,6 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::SmallVec;
 use tokio::runtime::Handle;
 
 use crate::Error;
@@ -36,9 +35,6 @@ use crate::types::key_state::Queued;
 #[cfg(doc)]
 use crate::types::refusal::RefusedReason;
 use crate::types::{Mode, OnDisconnect, SameOwner};
-
-/// One item for each key of a call. Most calls have a single key, which then needs no allocation.
-pub(crate) type PerKey<T> = SmallVec<[T; 1]>;
 
 fn new_options(inner: &ClientState, key: String) -> LockOptions {
     LockOptions {

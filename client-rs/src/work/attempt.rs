@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use smallvec::smallvec;
 use tokio::runtime::Runtime;
 
 use super::ending::{AtEnd, Ending, Release, judge_release};
@@ -16,10 +15,10 @@ use super::loss::LossWatch;
 use super::run_timeout::RunTimeout;
 use super::stop::{Caller, LinkedStop, Stop};
 use crate::Error;
+use crate::lock::LockBuilder;
 use crate::lock::enclosing::Enclosing;
 use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
-use crate::lock::{LockBuilder, PerKey};
 use crate::types::Outcome;
 use crate::types::refusal::RefusedReason;
 
@@ -29,8 +28,8 @@ const CANCELLED_UNLOCK_TIMEOUT: Duration = Duration::from_millis(250);
 /// Acquires the locks in the order given, runs `work` with one guard per request, and releases the locks.
 pub(super) async fn attempt<T, E, F: Future<Output = Result<T, E>>>(
     caller: &Caller,
-    requests: PerKey<LockBuilder>,
-    work: impl FnOnce(PerKey<Arc<Guard>>, Stop) -> F,
+    requests: Vec<LockBuilder>,
+    work: impl FnOnce(Vec<Arc<Guard>>, Stop) -> F,
 ) -> Ending<T, E> {
     let (locks, enclosing) = match WorkLocks::acquire(caller, requests).await {
         Ok(acquired) => acquired,
@@ -50,9 +49,7 @@ pub(super) fn attempt_one<T, E, F: Future<Output = Result<T, E>>>(
     request: LockBuilder,
     work: impl FnOnce(Arc<Guard>, Stop) -> F,
 ) -> impl Future<Output = Ending<T, E>> {
-    attempt(caller, smallvec![request], |mut guards, stop| {
-        work(guards.remove(0), stop)
-    })
+    attempt(caller, vec![request], |mut guards, stop| work(guards.remove(0), stop))
 }
 
 /// Like [`attempt_one`], for a blocking callback. The callback runs outside `runtime.block_on`, so it can block on
@@ -63,7 +60,7 @@ pub(crate) fn run_blocking<T, E>(
     work: impl FnOnce(&Guard, &Stop) -> Result<T, E>,
 ) -> Result<T, RunError<E, T>> {
     let caller = Caller::current(Arc::clone(&request.inner));
-    let acquiring = WorkLocks::acquire(&caller, smallvec![request]);
+    let acquiring = WorkLocks::acquire(&caller, vec![request]);
     let (locks, enclosing) = runtime.block_on(acquiring).map_err(RunError::NotBegun)?;
 
     let guard = locks.guards.clone().remove(0);
@@ -77,7 +74,7 @@ pub(crate) fn run_blocking<T, E>(
 struct WorkLocks<'a> {
     caller: &'a Caller,
     /// Emptied by `release` once the callback has exited.
-    guards: PerKey<Arc<Guard>>,
+    guards: Vec<Arc<Guard>>,
     linked_stop: LinkedStop,
     limit: RunTimeout,
     loss_watch: Option<LossWatch>,
@@ -86,7 +83,7 @@ struct WorkLocks<'a> {
 impl<'a> WorkLocks<'a> {
     /// Waits for the locks, unless the call is cancelled or times out first. Also returns the callback's enclosing
     /// locks: the new ones and those of any outer callbacks.
-    async fn acquire(caller: &'a Caller, mut requests: PerKey<LockBuilder>) -> Result<(Self, Enclosing), Error> {
+    async fn acquire(caller: &'a Caller, mut requests: Vec<LockBuilder>) -> Result<(Self, Enclosing), Error> {
         let client = &*caller.client;
         let linked_stop = caller.new_stop();
         let timeouts = requests.iter().filter_map(|request| request.options.timeout);
@@ -112,7 +109,7 @@ impl<'a> WorkLocks<'a> {
             });
         }
 
-        let guards = PerKey::from_iter(group.guards.into_iter().map(Arc::new));
+        let guards = Vec::from_iter(group.guards.into_iter().map(Arc::new));
         let locks = Self {
             caller,
             loss_watch: Some(LossWatch::start(client, &guards, &linked_stop.stop)),
@@ -157,13 +154,7 @@ impl<'a> WorkLocks<'a> {
         };
         // Order: report the holds after all unlocks, so that a slow observer delays none of them.
         let holds = Vec::from_iter(guards.iter().filter_map(|guard| guard.end_observation(outcome.status)));
-        let releases = match guards.as_slice() {
-            [guard] => smallvec![release(self.caller, guard, outcome).await],
-            guards => {
-                let unlocks = guards.iter().map(|guard| release(self.caller, guard, outcome.clone()));
-                join_all(unlocks).await.into()
-            }
-        };
+        let releases = join_all(guards.iter().map(|guard| release(self.caller, guard, outcome.clone()))).await;
         drop(holds);
 
         Ending {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::error::{Interruption, RunError};
 use crate::Error;
-use crate::lock::PerKey;
 use crate::lock::options::LockOptions;
 use crate::lock::status::LockStatus;
 use crate::types::refusal::RefusedReason;
@@ -28,7 +27,7 @@ pub(super) struct Ending<T, E> {
     /// The callback of a `once` or `sequence` job exited after its signal, so even `Ok` may mean that it aborted.
     pub is_stopped_job: bool,
     /// One entry per lock. Empty if the callback never started.
-    pub releases: PerKey<Release>,
+    pub releases: Vec<Release>,
 }
 
 /// Whether a lock outlasted its callback, as determined after the unlock.
@@ -89,7 +88,7 @@ impl<T, E> Ending<T, E> {
             revoke: None,
             coming_end: None,
             is_stopped_job: false,
-            releases: PerKey::new(),
+            releases: Vec::new(),
         }
     }
 

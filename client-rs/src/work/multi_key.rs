@@ -9,8 +9,8 @@ use super::run::Run;
 use super::stop::Stop;
 use crate::Error;
 use crate::client::Client;
+use crate::lock::LockBuilder;
 use crate::lock::guard::Guard;
-use crate::lock::{LockBuilder, PerKey};
 
 impl Client {
     /// Runs the `work` callback while holding the locks on all `keys`. This is the multi-key form of
@@ -49,7 +49,7 @@ impl Client {
         E: Send + 'static,
     {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let requests = PerKey::from_iter(keys.iter().map(|key| options(self.lock(key))));
+        let requests = Vec::from_iter(keys.iter().map(|key| options(self.lock(key))));
         Run::new(Arc::clone(&self.inner), |caller| async move {
             if keys.is_empty() {
                 let problem = "keys: the list is empty; pass at least one key";
