@@ -1157,7 +1157,7 @@ function namesOtherServer(text2) {
 }
 
 // ../../clients/typescript/src/settings.ts
-var USER_AGENT = "ticketlock-typescript/0.12.0";
+var USER_AGENT = "ticketlock-typescript/0.13.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
