@@ -77,6 +77,8 @@ pub enum StoreUrl {
 pub fn parse_store_or_directory(text: &str) -> Result<StoreUrl, String> {
     if text.contains("://") || text.starts_with("file:") || text.trim() == "memory:" {
         parse_store(text)
+    } else if text == "-" {
+        Err("a store cannot be standard input or output; use a directory or a database URL".to_owned())
     } else if is_mistyped_url(text) && !file::exists(text.as_ref()) {
         // A mistyped URL must not become the name of a directory.
         parse_store(text)

@@ -256,6 +256,10 @@ fn a_backup_goes_through_pipes() {
         assert_eq!(restore(backup.stdout.split_at(length).0), 1, "{length} bytes");
     }
     assert_eq!(restore(&backup.stdout), 0);
+    fs::write(dir.path().join("backup"), &backup.stdout).expect("written");
+    let into_pipe = command(&["restore", "backup", "-"]).output().expect("it runs");
+    assert_eq!(exit_code(&into_pipe), 64);
+    assert!(!dir.path().join("-").exists());
     let content = stdout_of(command(&["inspect", "file:restored"]).output().expect("it runs"));
     assert!(content.contains("holds \"k\""), "{content}");
 
