@@ -138,9 +138,9 @@ async fn terminals_only_get_text() {
     assert!(!line.expect("a line").expect("text").contains(CONTROLS));
 }
 
-/// Goal: `show` says who has asked for the lock, and how much time the holder has.
+/// Goal: `show` and `why` say who has asked for the lock, and how much time the holder has.
 #[test]
-fn show_has_the_deadline_of_a_revoke() {
+fn show_and_why_have_the_deadline_of_a_revoke() {
     let server = ServerProcess::start();
     let token = stdout(&server, &["lock", "k", "--detach", "--ttl=1h", "--owner=bob"]);
     let revokes = || {
@@ -152,11 +152,13 @@ fn show_has_the_deadline_of_a_revoke() {
         &server,
         &["revoke", "k", "--within=30m", "--reason=update", "--owner=ann"],
     );
-    let shown = stdout(&server, &["show", "k"]);
-    assert!(
-        shown.contains("bob was asked by ann to release the lock, which will be revoked in "),
-        "{shown}"
-    );
+    for subcommand in ["show", "why"] {
+        let shown = stdout(&server, &[subcommand, "k"]);
+        assert!(
+            shown.contains("bob was asked by ann to release the lock, which will be revoked in "),
+            "{shown}"
+        );
+    }
     let revoke = revokes()[0].take();
     assert_eq!(revoke["fencing_token"].to_string(), token.trim());
     assert_eq!(revoke["by"], "ann");

@@ -299,7 +299,7 @@ fn revoke_json(revoke: &PendingRevoke) -> Value {
 }
 
 /// Returns the pending `ticketlock revoke` deadlines of the key's holders, or `None` if reading them fails.
-async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<PendingRevoke>> {
+pub(super) async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<PendingRevoke>> {
     if info.holders.is_empty() {
         return Some(Vec::new());
     }
@@ -312,7 +312,7 @@ async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<Pending
     revokes.ok()
 }
 
-fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
+pub(super) fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
     let holder = info
         .holders
         .iter()

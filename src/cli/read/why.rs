@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde_json::json;
 use ticketlock_client::{Availability, Explanation, LockInfo, Mode, WaitStep};
 
-use super::state::{describe_last_contact, describe_unacknowledged, recorded_runs};
+use super::state::{describe_last_contact, describe_revoke, describe_unacknowledged, pending_revokes, recorded_runs};
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
@@ -46,6 +46,10 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     }
 
     let runs = recorded_runs(&client, &args.key).await;
+    let revokes = match explanation.steps.first() {
+        Some(first) => pending_revokes(&client, &first.lock).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
     let mut stdout = std::io::stdout().lock();
     for step in &explanation.steps {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
@@ -58,6 +62,9 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "{}", job.describe())?;
     }
     if let Some(first) = explanation.steps.first() {
+        for revoke in &revokes {
+            writeln!(stdout, "{}", describe_revoke(&first.lock, revoke))?;
+        }
         for line in describe_record(&args.key, first.lock.jobs.as_deref(), &runs) {
             writeln!(stdout, "{line}")?;
         }
