@@ -284,7 +284,11 @@ fn mistakes_are_named() {
         ),
         ("lock devices --permits 4 true", 64, "has capacity 3"),
         ("lock old --permits 1 --capacity 3 true", 64, "ticketlock pool set"),
-        ("freeze deploy/* --for 1h --reason x", 64, "wildcards are not supported"),
+        (
+            "freeze deploy/* --for 1h --reason x",
+            64,
+            "are not supported; omit the *",
+        ),
         ("freeze  --for 1h --reason x", 64, "--all"),
         ("freeze deploy/ --for 31d --reason x", 64, "duration"),
         ("hold deploy/* --for 1h --reason x", 64, "ticketlock freeze PREFIX"),

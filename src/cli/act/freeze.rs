@@ -165,6 +165,8 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
         FreezeScope::Key(key) => args
             .literal
             .check_key(key, "To freeze all keys with a prefix, omit --key and any *")?,
+        // The server rejects this prefix, so the error must not suggest `--literal`.
+        prefix if prefix.text().ends_with('*') => {}
         prefix => args.literal.check_prefix(prefix.text())?,
     }
 
