@@ -56,7 +56,7 @@ outputs:
   acquired:
     description: >-
       `true` if the job acquired the lock, and otherwise `false`. Check it in `failure()` and `always()` steps that need the lock, and with
-      `on-skip: continue` in all steps that need it.
+      `on-skip: continue` in all steps that need it. It stays `true` after a loss, which sets the variable `TICKETLOCK_LOCK_LOST` instead.
   fencing-token:
     description: The fencing token, which is higher than that of every previous holder of the key.
   member:

@@ -68,11 +68,16 @@ class ActionCases:
         return {"uses": "./other"}
 
     def final_steps(self) -> list[dict[str, Any]]:
-        return [self.recording("next"), ROLLBACK, self.recording("always", "always()")]
+        return [
+            self.recording("next"),
+            ROLLBACK,
+            self.recording("failure", "failure()"),
+            self.recording("always", "always()"),
+        ]
 
     def check_final_steps(self, *post: str) -> None:
         events = [it for it in self.events() if "clean" not in it and it != "v3 starts"]
-        self.assertEqual(events, ["v3 is rolled back", "always", *post])
+        self.assertEqual(events, ["failure", "always", *post])
 
     def lose_lock_between_steps(self, changes: Changes) -> Run:
         """Adds an earlier step, after which the runner is suspended. The end of that step's leftover shows that the action has reacted."""
@@ -109,6 +114,11 @@ class ActionCases:
         self.assertNotIn("v1 is rolled back", self.events())
         self.check_end("v2", "v3")
 
+    def test_a_failed_step_is_rolled_back_under_the_lock(self) -> None:
+        run = self.start("v3", Changes(command="false", later_steps=[ROLLBACK]))
+        self.assertFalse(run.is_green())
+        self.assertEqual(self.events(), ["v3 is rolled back"])
+
     def test_a_loss_fails_a_step_that_traps_sigterm(self) -> None:
         changes = Changes(command=FORGIVING, later_steps=self.final_steps())
         changes.earlier_steps = [self.other_action()]
@@ -143,7 +153,8 @@ class ActionCases:
     def test_the_loss_of_two_locks_fails_only_one_step(self) -> None:
         changes = Changes(second_key="deploy/db", later_steps=self.final_steps())
         waiting = f"echo waits >>{self.folder}/events; while [ -e {self.folder}/hold-step ]; do sleep 0.1; done; sleep 1"
-        changes.later_steps[1] = ROLLBACK | {"run": f"{waiting}\n{ROLLBACK['run']}"}
+        on_failure = changes.later_steps[2]
+        on_failure["run"] = f"{waiting}\n{on_failure['run']}"
         self.set_switch("hold-step")
         run = self.start_and_hold("v3", changes)
         self.force_unlock()
@@ -151,7 +162,8 @@ class ActionCases:
         self.force_unlock("deploy/db")
         self.clear_switch("hold-step")
         self.check_red(run, KILLED)
-        self.assertEqual(self.events()[-2:], ["v3 is rolled back", "always"])
+        self.assertEqual(self.events()[-2:], ["failure", "always"])
+        self.assertNotIn("v3 is rolled back", self.events())
 
 
 class ActTest(cases.EmulatorCases, ActionCases):

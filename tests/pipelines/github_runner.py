@@ -62,6 +62,7 @@ class Job:
             "failure()": self.status == "failure",
             "always()": True,
             "steps.lock.outputs.acquired == 'true'": self.is_acquired,
+            "!env.TICKETLOCK_LOCK_LOST": "TICKETLOCK_LOCK_LOST" not in self.variables,
         }
         if "()" not in condition:
             condition += " && success()"
@@ -78,7 +79,7 @@ class Job:
         (self.folder / "step").write_text(step["run"])
         # This model does not evaluate the expressions in a step's variables.
         variables = {k: it for k, it in step.get("env", {}).items() if "${{" not in it}
-        self.run_process(["bash", "-e", self.folder / "step"], variables)
+        self.run_with_files(["bash", "-e", self.folder / "step"], variables)
         if self.status == "failure" and step.get("continue-on-error"):
             self.status = "success"
 
@@ -98,11 +99,17 @@ class Job:
             if expression := re.fullmatch(r"\$\{\{ (.*) \}\}", value):
                 value = expressions[expression[1]]
             variables[f"INPUT_{name.upper()}"] = value
+        return self.run_with_files(["node", folder / action["runs"][stage]], variables)
+
+    def run_with_files(
+        self, command: list[Any], variables: dict[str, str]
+    ) -> dict[str, dict[str, str]]:
+        """Runs a step, and reads the runner's files even if it has failed."""
         names = ["GITHUB_ENV", "GITHUB_OUTPUT", "GITHUB_STATE"]
         for name in names:
             (self.folder / name).write_text("")
             variables[name] = str(self.folder / name)
-        self.run_process(["node", folder / action["runs"][stage]], variables)
+        self.run_process(command, variables)
         self.variables.update(values_in(self.folder / "GITHUB_ENV"))
         return {name: values_in(self.folder / name) for name in names}
 

@@ -7562,6 +7562,20 @@ function tryGit(...command) {
 // src/invitation.ts
 var BYTES_MAX = 64 * 1024;
 
+// src/runner.ts
+import { randomUUID } from "node:crypto";
+import { appendFileSync } from "node:fs";
+function exportVariableOfStep(file, name, value) {
+  appendFileSync(file, toEntry(name, value));
+}
+function toEntry(name, value) {
+  const delimiter = randomUUID();
+  return `${name}<<${delimiter}
+${value}
+${delimiter}
+`;
+}
+
 // src/inputs.ts
 function input(name) {
   return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
@@ -7879,6 +7893,7 @@ var POLL_MS2 = 5;
 var SUSPEND_MS = 100;
 var GRACE_MAX_MS = 4e3;
 var KILLED = "step-killed";
+var LOCK_LOST = "TICKETLOCK_LOCK_LOST";
 var Interruption = class {
   constructor(steps, folder) {
     this.steps = steps;
@@ -7926,6 +7941,7 @@ var Interruption = class {
     }
     this.killed.push(...this.withChildren([step], allProcesses()));
     this.markKilled(step);
+    exportLoss(step);
     send(step.pid, "SIGKILL");
     return true;
   }
@@ -7972,6 +7988,15 @@ var Interruption = class {
     return [...family];
   }
 };
+function exportLoss(step) {
+  const file = variableOf(step.pid, "GITHUB_ENV");
+  try {
+    if (file) {
+      exportVariableOfStep(file, LOCK_LOST, "true");
+    }
+  } catch {
+  }
+}
 async function suspend({ pid }) {
   if (!send(pid, "SIGSTOP")) {
     return false;

@@ -171,11 +171,14 @@ function toData(line) {
   return line.replaceAll("%", "%25");
 }
 function appendValue(fileVariable, name, value) {
+  append(fileVariable, toEntry(name, value));
+}
+function toEntry(name, value) {
   const delimiter = randomUUID();
-  append(fileVariable, `${name}<<${delimiter}
+  return `${name}<<${delimiter}
 ${value}
 ${delimiter}
-`);
+`;
 }
 function append(fileVariable, text) {
   const file = process.env[fileVariable];

@@ -8,7 +8,14 @@ import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { isPostStep } from "./manifest.js";
-import { allProcesses, send, statusOf, type Status } from "./processes.js";
+import {
+  allProcesses,
+  send,
+  statusOf,
+  variableOf,
+  type Status,
+} from "./processes.js";
+import { exportVariableOfStep } from "./runner.js";
 import {
   endAll,
   findLeftovers,
@@ -26,6 +33,8 @@ const SUSPEND_MS = 100;
 const GRACE_MAX_MS = 4_000;
 /** This file in a keeper's folder says that a step under its lock has been killed. */
 const KILLED = "step-killed";
+/** The variable that tells later steps about the loss. The action cannot change its outputs after its main step. */
+const LOCK_LOST = "TICKETLOCK_LOCK_LOST";
 
 export class Interruption {
   /** The step that this keeper has killed, and the processes that the step was waiting for. */
@@ -82,6 +91,7 @@ export class Interruption {
     // Order: record the children while they still have their parent.
     this.killed.push(...this.withChildren([step], allProcesses()));
     this.markKilled(step);
+    exportLoss(step);
     // A shell could trap any other signal, and exit with 0.
     send(step.pid, "SIGKILL");
     return true;
@@ -139,6 +149,18 @@ export class Interruption {
         .forEach((child) => family.add(child));
     }
     return [...family];
+  }
+}
+
+/** Lets a rollback, which the failure of the suspended `step` is about to start, see that the lock is gone. */
+function exportLoss(step: Status): void {
+  const file = variableOf(step.pid, "GITHUB_ENV");
+  try {
+    if (file) {
+      exportVariableOfStep(file, LOCK_LOST, "true");
+    }
+  } catch {
+    // The file is in another container. The step has to be killed regardless.
   }
 }
 

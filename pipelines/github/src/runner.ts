@@ -30,6 +30,15 @@ export function exportVariable(name: string, value: string): void {
   appendValue("GITHUB_ENV", name, value);
 }
 
+/** Like `exportVariable`, on behalf of the running step whose `GITHUB_ENV` is `file`. It also works if that step fails. */
+export function exportVariableOfStep(
+  file: string,
+  name: string,
+  value: string,
+): void {
+  appendFileSync(file, toEntry(name, value));
+}
+
 /** Saves a value for the post step. The runner also keeps it if this step is cancelled. */
 export function saveState(name: string, value: string): void {
   appendValue("GITHUB_STATE", name, value);
@@ -70,8 +79,12 @@ function toData(line: string): string {
 }
 
 function appendValue(fileVariable: string, name: string, value: string): void {
+  append(fileVariable, toEntry(name, value));
+}
+
+function toEntry(name: string, value: string): string {
   const delimiter = randomUUID();
-  append(fileVariable, `${name}<<${delimiter}\n${value}\n${delimiter}\n`);
+  return `${name}<<${delimiter}\n${value}\n${delimiter}\n`;
 }
 
 function append(fileVariable: string, text: string): void {
