@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const TAKEOVER_TIME: Duration = Duration::from_millis(600);
 
 /// The journals in one database. Each is named after its partition, except for the assignment's journal, which is named
-/// [`ASSIGNMENT_MARK`].
+/// `ASSIGNMENT_MARK`.
 pub trait Journals: Clone + Send + Sync + 'static {
     type Driver: JournalDriver;
 
