@@ -1,7 +1,7 @@
 # An image with the `ticketlock` program, which is both the server and the command-line client. It only contains the program,
 # its shared libraries, the public certificate authorities and their licences, has no shell, and does not run as root.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /build
 COPY . .
 # With the name of a release's archive in the context, the image gets that program, and nothing is compiled.

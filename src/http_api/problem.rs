@@ -1,5 +1,7 @@
 //! Errors of the HTTP API, as problem details (RFC 9457) with the same reasons as in gRPC.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -26,8 +28,8 @@ pub(super) struct Problem {
     /// The message for people.
     pub detail: String,
     metadata: Value,
-    /// The value of the `Retry-After` header, in seconds.
-    retry_after: Option<u128>,
+    /// The delay for the `Retry-After` header, which rounds it up to seconds.
+    retry_after: Option<Duration>,
     /// True if the error ended a gRPC stream, which has already logged it.
     is_logged: bool,
 }
@@ -105,7 +107,7 @@ impl Problem {
             .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);
         let retry = self
             .retry_after
-            .map(|seconds| [(header::RETRY_AFTER, seconds.to_string())]);
+            .map(|delay| [(header::RETRY_AFTER, delay.as_millis().div_ceil(1_000).to_string())]);
         let reason = [(REASON_TRAILER, self.reason.as_str())];
         let refusal = (!self.is_logged).then(|| {
             Extension(HttpRefusal {
@@ -140,7 +142,7 @@ impl From<Status> for Problem {
             reason: reason.to_owned(),
             detail: status.message().to_owned(),
             metadata: json!(details.as_ref().map(|info| &info.metadata)),
-            retry_after: delay.map(|delay| delay.as_millis().div_ceil(1_000)),
+            retry_after: delay,
             is_logged: false,
         }
     }

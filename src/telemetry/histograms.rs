@@ -44,12 +44,12 @@ impl Histograms {
         let found = all.binary_search_by(|series| (series.metric.name, &series.labels).cmp(&place));
         match found {
             Ok(index) => match all.get(index) {
-                Some(series) => Histogram::from_arc(Arc::clone(&series.buckets)),
+                Some(series) => Histogram::from(Arc::clone(&series.buckets)),
                 None => Histogram::noop(),
             },
             Err(index) => {
                 let buckets = Arc::new(Buckets::new(bounds));
-                let histogram = Histogram::from_arc(Arc::clone(&buckets));
+                let histogram = Histogram::from(Arc::clone(&buckets));
                 all.insert(
                     index,
                     Series {
@@ -143,7 +143,7 @@ impl HistogramFn for Buckets {
         let added = value * gauge_value_of_size(count);
         if added != 0.0 {
             let add = |sum| Some((f64::from_bits(sum) + added).to_bits());
-            let _ = self.sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            let _ = self.sum.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         }
     }
 }

@@ -4,6 +4,8 @@
 //! The web UI applies the same rule in `src/http_api/page/names.js`, with the patterns that this module generates from
 //! its tables. A browser test compares the two.
 
+#![expect(clippy::single_range_in_vec_init, reason = "a class is a list of ranges")]
+
 use std::ops::RangeInclusive;
 
 use unicode_normalization::{UnicodeNormalization as _, is_nfc};

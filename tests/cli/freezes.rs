@@ -95,7 +95,7 @@ fn the_end_of_a_freeze_is_in_the_local_time_zone() {
     check(&server, "freeze clock --for 3d --reason r", 0);
     let later = show(&server, "clock")["freeze"]["until"].clone();
     let later: Timestamp = later.as_str().expect("text").parse().expect("a time");
-    let day = later.to_zoned(TimeZone::UTC).date();
+    let day = later.to_zoned_datetime(TimeZone::UTC).date();
     for (end, expected) in [
         (format!("{day} 18:00"), format!("{day}T09:00:00Z")),
         (format!("{day} 9:00"), format!("{day}T00:00:00Z")),

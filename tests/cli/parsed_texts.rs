@@ -42,7 +42,7 @@ fn the_ca_keeps_its_name() {
     for file in ["ca.pem", "server.pem"] {
         let der = CertificateDer::from_pem_slice(site.read(file).as_bytes()).expect("a PEM certificate");
         let certificate = x509_cert::Certificate::from_der(&der).expect("a valid certificate");
-        let issuer = certificate.tbs_certificate.issuer.to_string();
+        let issuer = certificate.tbs_certificate().issuer().to_string();
         assert!(issuer.starts_with("CN=Ticketlock authority "), "{file}: {issuer}");
     }
 }

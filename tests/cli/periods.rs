@@ -147,7 +147,7 @@ fn the_variable_selects_the_zone() {
     check(&server, "lock k --every day --once x true", 64);
 }
 
-fn id_of(schedule: &str, time: &jiff::Zoned) -> String {
+fn id_of(schedule: &str, time: &jiff::ZonedDateTime) -> String {
     let schedule: Schedule = schedule.parse().expect("a schedule");
     schedule.id_at(time).expect("an id")
 }

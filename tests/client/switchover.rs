@@ -22,7 +22,7 @@ async fn a_request_waits_for_the_successor_of_a_draining_server() {
         let count_down = |left: usize| left.checked_sub(1);
         let is_refused = port == next_port
             && refusals
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, count_down)
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, count_down)
                 .is_ok();
         Box::pin(async move {
             if is_refused {

@@ -4,11 +4,11 @@ use std::sync::LazyLock;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use ticketlock_history::Time;
 
 /// The start of the run, in a zone in which it is about noon. So `--every day` has one id for eleven hours.
-pub static NOON: LazyLock<Zoned> = LazyLock::new(|| {
+pub static NOON: LazyLock<ZonedDateTime> = LazyLock::new(|| {
     let start = Timestamp::now();
     let hour = start.in_tz("UTC").expect("a zone").hour();
     start.in_tz(&format!("Etc/GMT{:+}", hour - 12)).expect("a zone")

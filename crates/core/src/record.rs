@@ -60,7 +60,7 @@ pub struct TicketRecord {
     /// The length of the lease: the longest TTL of all claims.
     pub ttl: Duration,
     /// The requests that share this ticket. A waiter has exactly one; each re-entry adds one (C2).
-    pub claims: SmallVec<[ClaimRecord; 1]>,
+    pub claims: SmallVec<ClaimRecord, 1>,
     /// Only set for holders. It is boxed because most tickets of a long queue are waiters.
     pub hold: Option<Box<HoldRecord>>,
     /// The latest active period in which the client sent a message for this ticket or was granted the lock.

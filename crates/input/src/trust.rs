@@ -67,15 +67,15 @@ impl ServerTrust {
         if !self.configured.contains(certificate) {
             return None;
         }
-        let fields = Certificate::from_der(certificate).ok()?.tbs_certificate;
-        let (_is_critical, constraints) = fields.get::<BasicConstraints>().ok()??;
+        let fields = Certificate::from_der(certificate).ok()?.tbs_certificate().clone();
+        let (_is_critical, constraints) = fields.get_extension::<BasicConstraints>().ok()??;
         constraints.ca.then_some(fields)
     }
 }
 
 fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), CertificateError> {
-    let not_before = UnixTime::since_unix_epoch(fields.validity.not_before.to_unix_duration());
-    let not_after = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
+    let not_before = UnixTime::since_unix_epoch(fields.validity().not_before.to_unix_duration());
+    let not_after = UnixTime::since_unix_epoch(fields.validity().not_after.to_unix_duration());
     if time < not_before {
         return Err(CertificateError::NotValidYetContext { time, not_before });
     }
@@ -87,7 +87,7 @@ fn check_dates(fields: &TbsCertificate, time: UnixTime) -> Result<(), Certificat
 
 /// As in rustls, a certificate without an extended key usage is valid for every purpose.
 fn check_server_usage(fields: &TbsCertificate) -> Result<(), CertificateError> {
-    match fields.get::<ExtendedKeyUsage>() {
+    match fields.get_extension::<ExtendedKeyUsage>() {
         Ok(None) => Ok(()),
         Ok(Some((_is_critical, ExtendedKeyUsage(usages)))) if usages.contains(&ID_KP_SERVER_AUTH) => Ok(()),
         Ok(Some(_)) => Err(CertificateError::InvalidPurpose),

@@ -21,7 +21,7 @@ impl Validity {
     /// Returns `None` if the certificate cannot be parsed.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let validity = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
+        let validity = *Certificate::from_der(certificate).ok()?.tbs_certificate().validity();
         Some(Self {
             not_before: validity.not_before.to_unix_duration().as_secs(),
             not_after: validity.not_after.to_unix_duration().as_secs(),

@@ -67,16 +67,15 @@ impl OldStore {
         let number = |name| anyhow::Ok(meta.get(name)?.with_context(|| format!("`{name}` is missing"))?.value());
         ensure!(number("format")? == 1, "unknown store format");
         let shards = ShardCount::new(number("shards")?.try_into()?).context("invalid shard count")?;
-        let store_id = tables
-            .open_table(IDENTITY)?
-            .get(0)?
-            .context("the store ID is missing")?;
+        let identity = tables.open_table(IDENTITY)?;
+        let store_id = identity.get(0)?.context("the store ID is missing")?;
         let store_id = store_id.value().try_into()?;
         let mut changes = Vec::new();
         let mut base = u64::MAX;
         let mut tickets = 0;
+        let shard_rows = tables.open_table(SHARDS)?;
         for shard in 0..shards.get() {
-            let row = tables.open_table(SHARDS)?.get(shard)?;
+            let row = shard_rows.get(shard)?;
             let (_, mark, start) = row.context("a shard is missing from the store")?.value();
             base = base.min(start);
             add_change(&mut changes, shard, |change| uint64::encode(CHANGE_MARK, &mark, change));

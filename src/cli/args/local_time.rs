@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use ticketlock::internals::config::values::parse_duration;
 
 const FORMS: &str =
@@ -28,11 +28,11 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     let text = with_padded_hour(text.trim());
     // Handle a bracketed time zone name, such as `[Europe/Berlin]`, here. The parsers below would ignore it.
     if text.contains('[') {
-        let zoned: Zoned = text.parse().map_err(|error| format!("{error}; {FORMS}"))?;
-        return Ok(zoned.into());
+        let zoned: ZonedDateTime = text.parse().map_err(|error| format!("{error}; {FORMS}"))?;
+        return system_time(zoned.timestamp());
     }
     if let Ok(time) = text.parse::<Timestamp>() {
-        return Ok(time.into());
+        return system_time(time);
     }
 
     let zone = local_zone()?;
@@ -40,8 +40,11 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
         Ok(time) => zone.to_datetime(timestamp(now())).date().to_datetime(time),
         Err(_) => text.parse::<DateTime>().map_err(|_| FORMS)?,
     };
-    let time = zone.to_timestamp(local).map_err(|_| FORMS)?;
-    Ok(time.into())
+    system_time(zone.to_timestamp(local).map_err(|_| FORMS)?)
+}
+
+fn system_time(time: Timestamp) -> Result<SystemTime, String> {
+    time.try_into().map_err(|error| format!("{error}; {FORMS}"))
 }
 
 /// Turns an hour with one digit, as in 9:00, into the two digits that the parsers need.
@@ -86,12 +89,15 @@ pub fn parse_since(text: &str) -> Result<Since, String> {
 /// Formats a time with its weekday and the local time zone, for example "Tue 2030-12-24 18:00 CET".
 pub fn local_text(time: SystemTime) -> String {
     let zone = local_zone().unwrap_or(TimeZone::UTC);
-    timestamp(time).to_zoned(zone).strftime("%a %F %H:%M %Z").to_string()
+    timestamp(time)
+        .to_zoned_datetime(zone)
+        .strftime("%a %F %H:%M %Z")
+        .to_string()
 }
 
 /// Converts a time to the local time zone. Fails if `TZ` names an unknown zone.
-pub fn in_local_zone(time: SystemTime) -> Result<Zoned, String> {
-    Ok(timestamp(time).to_zoned(local_zone()?))
+pub fn in_local_zone(time: SystemTime) -> Result<ZonedDateTime, String> {
+    Ok(timestamp(time).to_zoned_datetime(local_zone()?))
 }
 
 pub fn now() -> SystemTime {

@@ -133,7 +133,7 @@ pub fn lists_addresses(authorities: &[Certificate]) -> bool {
 fn permitted_names(authorities: &[Certificate]) -> Vec<GeneralName> {
     let mut names = Vec::new();
     for authority in authorities.iter().filter_map(fields) {
-        if let Ok(Some((_, constraints))) = authority.get::<pkix::NameConstraints>() {
+        if let Ok(Some((_, constraints))) = authority.get_extension::<pkix::NameConstraints>() {
             let subtrees = constraints.permitted_subtrees.unwrap_or_default();
             names.extend(subtrees.into_iter().map(|subtree| subtree.base));
         }
@@ -147,7 +147,7 @@ pub fn is_expiring(chain: &[Certificate]) -> bool {
     chain
         .first()
         .and_then(fields)
-        .is_some_and(|fields| fields.validity.not_after.to_unix_duration() < soon)
+        .is_some_and(|fields| fields.validity().not_after.to_unix_duration() < soon)
 }
 
 /// True if a client that is configured with these CA certificates accepts the chain now.
@@ -185,12 +185,12 @@ pub fn is_valid_for(chain: &[Certificate], host: &str) -> bool {
 }
 
 pub fn is_self_signed(certificate: &Certificate) -> bool {
-    fields(certificate).is_some_and(|fields| fields.subject == fields.issuer)
+    fields(certificate).is_some_and(|fields| fields.subject() == fields.issuer())
 }
 
 /// True if [`new_for_server`] has made the first certificate.
 pub fn is_from_init(chain: &[Certificate]) -> bool {
-    let issuer = chain.first().and_then(fields).map(|fields| fields.issuer.to_string());
+    let issuer = chain.first().and_then(fields).map(|fields| fields.issuer().to_string());
     issuer.is_some_and(|name| name.starts_with("CN=Ticketlock authority "))
 }
 
@@ -199,7 +199,7 @@ pub fn hosts(chain: &[Certificate]) -> Vec<String> {
     match chain
         .first()
         .and_then(fields)
-        .map(|fields| fields.get::<SubjectAltName>())
+        .map(|fields| fields.get_extension::<SubjectAltName>())
     {
         Some(Ok(Some((_, SubjectAltName(names))))) => names.iter().filter_map(host_of).collect(),
         _ => Vec::new(),
@@ -219,7 +219,12 @@ fn host_of(name: &GeneralName) -> Option<String> {
 }
 
 fn fields(certificate: &Certificate) -> Option<x509_cert::TbsCertificate> {
-    Some(x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate)
+    Some(
+        x509_cert::Certificate::from_der(certificate)
+            .ok()?
+            .tbs_certificate()
+            .clone(),
+    )
 }
 
 pub fn to_pem(certificates: &[impl AsRef<[u8]>]) -> String {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 /// A period with an explicit start time begins this much early, because a host's clock can lag its scheduler's.
 const TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
@@ -33,7 +33,7 @@ pub enum Period {
 impl Period {
     /// Returns the id of the period that contains this local time.
     #[must_use]
-    pub fn id_at(self, time: &Zoned) -> String {
+    pub fn id_at(self, time: &ZonedDateTime) -> String {
         let format = match self {
             // The start of the local hour in UTC, which is the same in all time zones, and also distinguishes the hour
             // that occurs twice when daylight saving time ends.
@@ -75,7 +75,7 @@ enum Days {
 impl Schedule {
     /// Returns the ID for a job that starts at this local time: the ID that [`Period`] assigns to the most recent
     /// scheduled start. Fails only at the limits of the supported date range.
-    pub fn id_at(self, time: &Zoned) -> Result<String, jiff::Error> {
+    pub fn id_at(self, time: &ZonedDateTime) -> Result<String, jiff::Error> {
         let Some(start) = self.start else {
             return Ok(self.period.id_at(time));
         };
@@ -84,7 +84,7 @@ impl Schedule {
             Start::Minute(minute) => latest_minute(minute, time)?,
             // These IDs only depend on the date, so use UTC. In the local zone, a start time that a clock change skips
             // could resolve to the next date.
-            Start::Time(days, start) => latest_date(days, start, &time)?.to_zoned(TimeZone::UTC)?,
+            Start::Time(days, start) => latest_date(days, start, &time)?.to_zoned_datetime(TimeZone::UTC)?,
         };
         Ok(self.period.id_at(&latest_start))
     }
@@ -92,7 +92,7 @@ impl Schedule {
 
 /// Returns the most recent time at the given minute of the hour. Steps back a minute at a time, because some zones
 /// shift their clocks by half an hour.
-fn latest_minute(minute: i8, mut time: Zoned) -> Result<Zoned, jiff::Error> {
+fn latest_minute(minute: i8, mut time: ZonedDateTime) -> Result<ZonedDateTime, jiff::Error> {
     while time.minute() != minute {
         time = time.checked_sub(SignedDuration::from_mins(1))?;
     }
@@ -100,7 +100,7 @@ fn latest_minute(minute: i8, mut time: Zoned) -> Result<Zoned, jiff::Error> {
 }
 
 /// Returns the most recent date in `days` whose `start` is at or before `time`.
-fn latest_date(days: Days, start: Time, time: &Zoned) -> Result<Date, jiff::Error> {
+fn latest_date(days: Days, start: Time, time: &ZonedDateTime) -> Result<Date, jiff::Error> {
     let mut date = time.date();
     while !days.contains(date) || first_reached(date.to_datetime(start), time.time_zone())? > time.timestamp() {
         date = date.yesterday()?;

@@ -194,7 +194,14 @@ fn expiry_of(certificate: &CertificateDer<'_>) -> Option<u64> {
     let parsed = Certificate::from_der(certificate)
         .inspect_err(|error| tracing::warn!(%error, "failed to read a TLS certificate's expiry date"))
         .ok()?;
-    Some(parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+    Some(
+        parsed
+            .tbs_certificate()
+            .validity()
+            .not_after
+            .to_unix_duration()
+            .as_secs(),
+    )
 }
 
 fn file_error(path: &Path, error: io::Error) -> TlsError {

@@ -49,7 +49,7 @@ pub fn api_agent(module: &str, endpoints: &str) -> Command {
 /// Java's `CompletableFuture` only uses the common pool with more than two. [`java`] sets an option instead.
 pub fn on_eight_cores(program: impl AsRef<OsStr>) -> Command {
     let mut command = isolated(program);
-    // Python reads its variable from version 3.13 on. Node.js has no such setting.
+    // Node.js has no such setting.
     for name in ["GOMAXPROCS", "TOKIO_WORKER_THREADS", "PYTHON_CPU_COUNT"] {
         command.env(name, "8");
     }
@@ -76,10 +76,9 @@ pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
     path
 }
 
-/// Returns a command that runs a program with the Python client. `CLIENT_PYTHON` selects another interpreter.
+/// Returns a command that runs a program with the Python client.
 pub fn python(program: &Path) -> Command {
-    let interpreter = std::env::var_os("CLIENT_PYTHON").unwrap_or_else(|| "venv/bin/python".into());
-    let mut command = on_eight_cores(prepared(interpreter));
+    let mut command = on_eight_cores(prepared("venv/bin/python"));
     command.env("PYTHONPATH", clients().join("python/src"));
     command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
     command

@@ -238,7 +238,7 @@ impl PermitSlots {
 
 /// A small free list of boxes, so that most locks do not need to allocate new ones.
 #[derive(Debug)]
-pub(crate) struct Spares<T>(SmallVec<[Box<T>; 4]>);
+pub(crate) struct Spares<T>(SmallVec<Box<T>, 4>);
 
 impl<T> Spares<T> {
     pub(crate) fn new() -> Self {
@@ -257,14 +257,14 @@ impl<T> Spares<T> {
 
     /// Keeps a box for reuse, or drops it if the list is full.
     pub(crate) fn keep(&mut self, unused: Box<T>) {
-        if self.0.len() < self.0.inline_size() {
+        if self.0.len() < self.0.capacity() {
             self.0.push(unused);
         }
     }
 }
 
 /// The requests that share a ticket. There is more than one only if the owner has re-entered the lock (C2).
-pub(crate) type Claims = SmallVec<[Claim; 1]>;
+pub(crate) type Claims = SmallVec<Claim, 1>;
 
 /// A request in the queue of a key (a waiter), or a request that was granted (a holder).
 #[derive(Debug)]
