@@ -10,6 +10,7 @@ package ticketlock
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	pb "ticketlock/v1"
@@ -194,8 +195,8 @@ func (m *chainedRequest) handOver(now time.Duration) bool {
 // fallBack cancels the given requests and prepares a new, unchained request for the first key. That request is only sent after the
 // cancellations complete, but it is created now so that the usual request timeouts apply in the meantime.
 func (ch *chain) fallBack(requests []*chainedRequest, now time.Duration) {
-	for i := len(requests) - 1; i >= 0; i-- {
-		ch.cancel(requests[i].ticket, now)
+	for _, request := range slices.Backward(requests) {
+		ch.cancel(request.ticket, now)
 	}
 	for _, m := range requests[1:] {
 		ch.session.failWithoutCancel(m.ticket, errLeftOut)

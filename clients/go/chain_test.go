@@ -153,7 +153,7 @@ func TestChainCancelsALastMemberThatTheStoreMayHaveKept(t *testing.T) {
 func TestChainKeepsItsCancellationsThroughALongOutage(t *testing.T) {
 	m := newSentChain(t, never)
 	m.answer(m.a, queuedEvent())
-	for i := 0; i < 20; i++ {
+	for range 20 {
 		m.disconnect()
 		m.runFor(second)
 	}
@@ -199,7 +199,7 @@ func TestChainKeepsTheTimeLimitWithoutAnswers(t *testing.T) {
 
 	m = newFailedChain(t, second)
 	check(t, m.summary(), "unlock c, unlock b")
-	for i := 0; i < 8; i++ {
+	for i := range 8 {
 		m.hold(strings.Repeat("k", i+1), LockOptions{})
 		m.runFor(second)
 	}
@@ -208,7 +208,7 @@ func TestChainKeepsTheTimeLimitWithoutAnswers(t *testing.T) {
 
 func TestChainFailsLikeARequestIfTheStoreStaysUnavailable(t *testing.T) {
 	m := newFailedChain(t, never)
-	for i := 0; i < 40; i++ {
+	for range 40 {
 		for _, cancel := range m.calls() {
 			m.answer(cancel, failedCommitEvent())
 		}

@@ -88,7 +88,7 @@ func TestGoroutinesExcludeEachOtherWhileTheyCancel(t *testing.T) {
 	client, _ := connect(t)
 	var holders atomic.Int32
 	results := concurrently(16, func(number int) error {
-		for round := 0; round < 20; round++ {
+		for round := range 20 {
 			// Half of the goroutines time out, at a different stage of the request in each round.
 			ctx, cancel := context.WithTimeout(background, time.Duration(round)*time.Millisecond+time.Duration(number%2)*eventTimeout)
 			lock, err := client.Lock(ctx, "k", LockOptions{TTL: time.Hour})

@@ -43,11 +43,9 @@ type shared struct {
 }
 
 func (s *shared) start(work func()) {
-	s.running.Add(1)
-	go func() {
-		defer s.running.Done()
+	s.running.Go(func() {
 		work()
-	}()
+	})
 }
 
 // connection drives a session over a gRPC stream, and replaces the stream if it fails or the server is unresponsive. It connects only when

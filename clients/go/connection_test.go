@@ -244,7 +244,7 @@ func TestClientFollowsAPrefixThereAndBack(t *testing.T) {
 	chaining := newTestClient(t, following)
 	awaitSession(chaining)
 	keys := []string{"a", "b", "orders/1", "orders/2", "y", "z"}
-	for i := 0; i < 2; i++ {
+	for range 2 {
 		check(t, chaining.WithLocks(background, keys, LockOptions{}, func(context.Context, map[string]*Lock) error {
 			check(t, len(must(owner.Get(background, "orders/2")).Holders), 1)
 			return nil

@@ -77,7 +77,7 @@ func rowsForGo(t *testing.T) (rows []row) {
 	text, err := os.ReadFile(endingsFile)
 	check(t, err, nil)
 	var columns []string
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		words := strings.Fields(line)
 		if len(words) == 0 || strings.HasPrefix(line, "#") {
 			continue
@@ -128,7 +128,7 @@ func (r row) ending() ending {
 	e.mustFinish = r["job"] != "log" && r.isYes("job")
 	e.isJob = e.mustFinish || r["job"] == "log"
 	e.isUnwanted = r["stop"] != "-"
-	for _, word := range strings.Split(r["locks"], ",") {
+	for word := range strings.SplitSeq(r["locks"], ",") {
 		e.releases = append(e.releases, releaseFor(word))
 	}
 	return e

@@ -95,8 +95,7 @@ func ExampleLock_Context() {
 		panic(err)
 	}
 	<-lock.Context().Done()
-	var details *ticketlock.Error
-	if errors.As(lock.Err(), &details) {
+	if details, ok := errors.AsType[*ticketlock.Error](lock.Err()); ok {
 		fmt.Println("lost:", details.Reason)
 	}
 	// Output: lost: MAX_HOLD

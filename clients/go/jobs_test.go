@@ -62,7 +62,7 @@ func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
 func TestJobOptionsAreChecked(t *testing.T) {
 	t.Parallel()
 	client, _ := connect(t)
-	id := proto.String("monday")
+	id := new("monday")
 	number := proto.Uint64(0)
 	for option, cases := range map[string][]LockOptions{
 		"Once":      {once(""), once("a\n"), once("\xff"), once(strings.Repeat("ä", 65)), {Once: id, Shared: true}, {Once: id, Reentrant: true}},

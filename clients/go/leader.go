@@ -87,8 +87,7 @@ func endOfTerm(e ending) error {
 // but at least the server's RetryAfter.
 func delayAfter(e ending, backoff time.Duration) time.Duration {
 	delay := backoff - randomPart(backoff)/2
-	var refusal *Error
-	if errors.As(e.refusal, &refusal) {
+	if refusal, ok := errors.AsType[*Error](e.refusal); ok {
 		return later(delay, refusal.RetryAfter)
 	}
 	return delay

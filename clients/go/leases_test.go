@@ -55,7 +55,7 @@ func TestLeaseIsRenewedWhileTheNewStreamRefusesItsLock(t *testing.T) {
 func TestLeaseThatWasShortenedIsRenewedBeforeItEnds(t *testing.T) {
 	m := newMachine(t)
 	_, call := m.hold("k", LockOptions{})
-	for i := 0; i < 2; i++ {
+	for range 2 {
 		m.runFor(10 * second)
 		check(t, m.summary(), "heartbeat")
 		m.answerHeartbeat(&pb.HeartbeatDone{Shorter: shorter(call, 3*second)})
@@ -99,7 +99,7 @@ func TestLeaseKeepsTheLengthOfAnExtension(t *testing.T) {
 	m := newMachine(t)
 	r, _ := m.hold("k", LockOptions{TTL: 3 * second})
 	m.extend(&r.ticket, 30*second, r.done)
-	for i := 0; i < 3; i++ {
+	for range 3 {
 		m.answer(m.onlyCall(), renewedEvent(30*second))
 		m.answerHeartbeat(&pb.HeartbeatDone{})
 		check(t, m.validFor(&r.ticket, m.now) > 29*second, true)

@@ -182,10 +182,10 @@ func enqueueWith(ctx context.Context, client *Client, key string, options LockOp
 func concurrently(count int, work func(number int) error) map[string]int {
 	errs := make(chan error)
 	counts := map[string]int{}
-	for number := 0; number < count; number++ {
+	for number := range count {
 		go func(number int) { errs <- work(number) }(number)
 	}
-	for number := 0; number < count; number++ {
+	for range count {
 		counts[reasonOf(receive(errs))]++
 	}
 	return counts

@@ -83,7 +83,7 @@ func TestWithLocksLeavesNothingAfterACancellationAtAnyMoment(t *testing.T) {
 	}
 
 	results := concurrently(4, func(number int) error {
-		for round := 0; round < 50; round++ {
+		for round := range 50 {
 			ctx, cancel := context.WithTimeout(background, time.Duration(round*round)*5*time.Microsecond)
 			err := client.WithLocks(ctx, keys[number:], LockOptions{TTL: time.Hour}, work)
 			cancel()

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"log"
+	"maps"
 	"runtime/debug"
 	"strings"
 	"sync/atomic"
@@ -85,12 +86,8 @@ func mergeMetadata(own, added map[string]string) map[string]string {
 		return nil
 	}
 	merged := make(map[string]string, len(own)+len(added))
-	for name, value := range added {
-		merged[name] = value
-	}
-	for name, value := range own {
-		merged[name] = value
-	}
+	maps.Copy(merged, added)
+	maps.Copy(merged, own)
 
 	bytes := 0
 	for name, value := range merged {

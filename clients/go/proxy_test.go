@@ -26,7 +26,7 @@ const (
 // environment returns a getenv for assignments such as "a=1;b=2".
 func environment(assignments string) func(string) string {
 	values := map[string]string{}
-	for _, assignment := range strings.Split(assignments, ";") {
+	for assignment := range strings.SplitSeq(assignments, ";") {
 		name, value, _ := strings.Cut(assignment, "=")
 		values[name] = value
 	}
@@ -67,7 +67,7 @@ func TestUnusualExceptions(t *testing.T) {
 		{"xn--bcher-kva.test:1", "bücher.test", "bucher.test"},
 	} {
 		check(t, isOnBypassList(test.authority, test.others), false)
-		for _, entry := range strings.Fields(test.matching) {
+		for entry := range strings.FieldsSeq(test.matching) {
 			if !isOnBypassList(test.authority, ",other, "+entry) {
 				t.Errorf("%s does not match %s", entry, test.authority)
 			}
@@ -158,7 +158,6 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 		{"grpc_proxy", "ann:secret", "", "407; check the proxy username and password; directly: locks.test is unknown"},
 		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: invalid URL; expected http://"},
 	} {
-		test := test
 		t.Run(test.variable+" "+test.login, func(t *testing.T) {
 			t.Parallel()
 			client := proxy.newClient(t, test.variable, test.login, test.directAddress)

@@ -30,8 +30,7 @@ func check[T any](t *testing.T, got, want T) {
 
 // reasonOf returns the Reason of an *Error, the text of any other error, or "ok" for nil.
 func reasonOf(err error) string {
-	var details *Error
-	if errors.As(err, &details) {
+	if details, ok := errors.AsType[*Error](err); ok {
 		return details.Reason
 	} else if err == nil {
 		return "ok"
@@ -294,7 +293,7 @@ func TestSessionLimitsCallsAndSendsUnlocksFirst(t *testing.T) {
 	m := newMachine(t)
 	holder, _ := m.hold("k", LockOptions{})
 	var requests []*recorder
-	for i := 0; i < 3000; i++ {
+	for i := range 3000 {
 		requests = append(requests, m.request(strconv.Itoa(i), LockOptions{Metadata: map[string]string{"a": strings.Repeat("b", 200)}}))
 	}
 	messages := m.sent()
@@ -364,7 +363,7 @@ func TestSessionOnlyCountsRunTimeAgainstTheServer(t *testing.T) {
 	m.disconnect()
 	r := m.request("k", LockOptions{WaitTimeout: second})
 	m.extend(&holder.ticket, 0, holder.done)
-	for i := 0; i < 10; i++ {
+	for range 10 {
 		m.stallFor(time.Minute)
 		m.disconnect()
 	}
@@ -463,10 +462,10 @@ func TestSessionLeavesAServerThatHasBecomeAStandby(t *testing.T) {
 func TestSessionKeepsItsRequestsWhileItFindsTheLimitOfMessages(t *testing.T) {
 	m := newMachine(t)
 	r := m.request("k", LockOptions{})
-	for number := 0; number < 100; number++ {
+	for range 100 {
 		m.request("other", LockOptions{})
 	}
-	for attempt := 0; attempt < 3; attempt++ {
+	for range 3 {
 		m.calls()
 		m.runFor(connectTimeout)
 		m.onStreamLost(&Error{Reason: "MESSAGE_TOO_LARGE"}, m.now)

@@ -34,7 +34,6 @@ func (c *connection) compareStores(l *link, welcome *pb.Welcome, token accessTok
 	results := make(chan *Error, len(c.servers.endpoints))
 	current := hostAndPort(l.endpoint)
 	for _, endpoint := range c.servers.endpoints {
-		endpoint := endpoint
 		if hostAndPort(endpoint) == current {
 			results <- nil
 			continue

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "ticketlock/v1"
@@ -467,7 +466,7 @@ func (c *call) message(id uint64, now time.Duration) *pb.SessionCall {
 		unlock.Abandoned = t.phase == givenUp
 		unlock.MaxHoldReached = t.stopReason == "MAX_HOLD"
 		if t.stopReason == "REVOKED" {
-			unlock.StoppedByRevoke = proto.Bool(true)
+			unlock.StoppedByRevoke = new(true)
 		}
 		message.Call = &pb.SessionCall_Unlock{Unlock: unlock}
 	case keepaliveCall:
@@ -521,12 +520,8 @@ func randomPart(duration time.Duration) time.Duration {
 	return duration / 512 * time.Duration(randomBytes(1)[0])
 }
 
-// randomBytes uses crypto/rand, because before Go 1.20 math/rand produces the same sequence in every process.
 func randomBytes(count int) []byte {
 	bytes := make([]byte, count)
-	if _, err := rand.Read(bytes); err != nil {
-		// Since Go 1.24, rand.Read itself crashes the process on failure.
-		panic(err)
-	}
+	rand.Read(bytes)
 	return bytes
 }

@@ -35,12 +35,6 @@ func isTaken(client *Client, key string) bool {
 	return len(must(client.Get(background, key)).GetHolders()) > 0
 }
 
-// valuesOnly is context.WithoutCancel, which Go 1.19 lacks.
-type valuesOnly struct{ context.Context }
-
-func (valuesOnly) Done() <-chan struct{} { return nil }
-func (valuesOnly) Err() error            { return nil }
-
 func TestWorkEndsWithItsCallerAndKeepsItsError(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)
@@ -91,8 +85,8 @@ func TestWorkCannotReenterItsLostLock(t *testing.T) {
 		again := LockOptions{Reentrant: true}
 		checkKinds(t, client.WithLock(ctx, "k", again, succeed), "UNLOCKED", ErrLockLost)
 		checkKinds(t, client.WithLocks(ctx, []string{"a", "k"}, again, nil), "UNLOCKED", ErrLockLost)
-		checkKinds(t, client.Lead(valuesOnly{ctx}, "k", again, succeed), "UNLOCKED", ErrLockLost)
-		check(t, errors.Is(client.WithLock(valuesOnly{ctx}, "k", again, succeed), ErrLockLost), true)
+		checkKinds(t, client.Lead(context.WithoutCancel(ctx), "k", again, succeed), "UNLOCKED", ErrLockLost)
+		check(t, errors.Is(client.WithLock(context.WithoutCancel(ctx), "k", again, succeed), ErrLockLost), true)
 		return nil
 	})
 	checkKinds(t, err, "UNLOCKED", ErrWorkInterrupted, ErrLockLost)

@@ -1,7 +1,6 @@
 """A Go module outside of the repository, which follows the README of the client."""
 
 import os
-import re
 from pathlib import Path
 
 from manual.examples import ManualTest, blocks
@@ -9,8 +8,6 @@ from support.commands import run
 from support.paths import ROOT
 
 (INSTALL,) = blocks("clients/go/README.md", "sh")
-# This works with each Go, and its libraries do not change from day to day.
-INSTALL_OLDEST = re.sub(r"(?m)^go get .*\n", "", INSTALL)
 FIRST_PROGRAM = blocks("clients/go/README.md", "go")[0]
 BUILD_SECONDS = 900
 
@@ -29,12 +26,12 @@ def shell(script: str, folder: Path, **variables: str) -> None:
 
 
 class ModuleTest(ManualTest):
-    def install(self, program: str, commands: str = INSTALL_OLDEST) -> None:
+    def install(self, program: str) -> None:
         self.module = self.folder / "application"
         self.module.mkdir()
         (self.folder / "ticketlock").symlink_to(ROOT)
         (self.module / "main.go").write_text(program)
-        shell(f"go mod init example.com/application\n{commands}\ngo build", self.module)
+        shell(f"go mod init example.com/application\n{INSTALL}\ngo build", self.module)
 
     def check_takes_and_releases_a_lock(self) -> None:
         self.assertRegex(self.output_of("application/application"), r"^token \d+$")

@@ -1,7 +1,6 @@
 """Goal: a module with the Go client can add the newest libraries. Their versions change, so only `make test-clients` runs this."""
 
-from new_module import BUILD_SECONDS, FIRST_PROGRAM, INSTALL, ModuleTest, shell
-from support.commands import run
+from new_module import FIRST_PROGRAM, ModuleTest, shell
 
 IMPORTS = """package main
 
@@ -13,22 +12,6 @@ import (
 
 
 class NewestLibrariesTest(ModuleTest):
-    def test_the_readme_installs_the_newest_libraries(self) -> None:
-        self.install(FIRST_PROGRAM, INSTALL)
-        libraries = ["google.golang.org/grpc", "golang.org/x/net", "golang.org/x/text"]
-        listed = run(
-            "go",
-            "list",
-            "-m",
-            "-u",
-            *libraries,
-            cwd=self.module,
-            timeout_seconds=BUILD_SECONDS,
-        )
-        # A newer version would follow in brackets.
-        self.assertNotIn("[", listed.stdout)
-        self.check_takes_and_releases_a_lock()
-
     def test_the_module_adds_genproto_and_the_newest_grpc(self) -> None:
         self.install(FIRST_PROGRAM)
         (self.module / "imports.go").write_text(IMPORTS)

@@ -127,20 +127,6 @@ def generate(name: str, lines: list[str]) -> Path:
     return folder
 
 
-def use_oldest_go_libraries(folder: Path) -> None:
-    """Replaces the example's libraries by those of the client, so that `make test` also works with Debian's Go."""
-    for name in "go.mod", "go.sum":
-        (folder / name).unlink()
-        shutil.copy(ROOT / "clients/go" / name, folder)
-    run_lines(["go mod edit -module example"], folder)
-
-
-def is_go_too_old() -> bool:
-    (installed,) = re.findall(r"go1\.(\d+)", run("go", "version").stdout)
-    (needed,) = re.findall(r"(?m)^go 1\.(\d+)", (EXAMPLES / "go/go.mod").read_text())
-    return int(installed) < int(needed)
-
-
 def build(
     language: Language, variant: str, code: str, beside: Path | None = None
 ) -> Program:
@@ -159,8 +145,6 @@ def build(
     for path in language.source.parent.iterdir():
         if path.name in ("go.mod", "go.sum", "node_modules"):
             (folder / path.name).symlink_to(path)
-    if language is GO and is_go_too_old():
-        use_oldest_go_libraries(folder)
     name = language.source.name
     (folder / name).write_text(code)
     if beside:

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -93,12 +94,7 @@ func clientFor(extras []string) *ticketlock.Client {
 }
 
 func hasOption(parameters []string, option string) bool {
-	for _, parameter := range parameters[3:] {
-		if parameter == option {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(parameters[3:], option)
 }
 
 // reenter re-enters outer, unlocks the re-entry, and returns the re-entry's fencing token.

@@ -1,8 +1,13 @@
 module ticketlock/internal/generators
 
-go 1.19
+go 1.27
 
 require (
-	google.golang.org/grpc/cmd/protoc-gen-go-grpc v1.0.0
-	google.golang.org/protobuf v1.33.0
+	google.golang.org/grpc/cmd/protoc-gen-go-grpc v1.6.2 // indirect
+	google.golang.org/protobuf v1.36.12 // indirect
+)
+
+tool (
+	google.golang.org/grpc/cmd/protoc-gen-go-grpc
+	google.golang.org/protobuf/cmd/protoc-gen-go
 )
