@@ -1,8 +1,4 @@
-"""Goal: the Java client works as its README says, with the newest libraries, and with virtual threads. `make test-clients` runs this.
-
-The newest JDK in /usr/lib/jvm is used where Java 17 is not enough. NEW_JAVA_HOME names another one. Only Java 21 to 23 pin a virtual thread
-that waits in `synchronized`.
-"""
+"""Goal: the Java client works as its README says, with the newest libraries, and with virtual threads. `make test-clients` runs this."""
 
 import os
 import pathlib
@@ -28,7 +24,7 @@ MAVEN_OPTS = (
 )
 PROJECT = """<project>
   <modelVersion>4.0.0</modelVersion><groupId>example</groupId><artifactId>example</artifactId><version>1</version>
-  <properties><maven.compiler.source>17</maven.compiler.source><maven.compiler.target>17</maven.compiler.target></properties>
+  <properties><maven.compiler.release>25</maven.compiler.release></properties>
   <dependencyManagement><dependencies>{managed}</dependencies></dependencyManagement>
   <dependencies>{dependencies}</dependencies>
 </project>"""
@@ -87,18 +83,6 @@ def shell(script: str, folder: pathlib.Path) -> None:
     run("bash", "-ec", script, cwd=folder, env=environment, timeout_seconds=3600)
 
 
-def new_java_home() -> pathlib.Path:
-    if home := os.environ.get("NEW_JAVA_HOME"):
-        return pathlib.Path(home)
-    releases = pathlib.Path("/usr/lib/jvm").glob("*/release")
-    version, release = max(
-        (int(re.findall(r'JAVA_VERSION="(\d+)', it.read_text())[0]), it)
-        for it in releases
-    )
-    assert version >= 21, "set NEW_JAVA_HOME to a JDK of version 21 or later"
-    return release.parent
-
-
 def setUpModule() -> None:
     """Runs the README's commands in a copy of the repository."""
     shutil.rmtree(CHECKS / "repository/io/ticketlock", ignore_errors=True)
@@ -122,7 +106,7 @@ class NewProjectTest(ManualTest):
         for name, text in sources.items():
             (self.folder / f"src/main/java/{name}.java").write_text(text)
         shell(
-            "mvn -B compile org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath -Dmdep.outputFile=path",
+            "mvn -B compile org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath -Dmdep.outputFile=path",
             self.folder,
         )
         return f"{self.folder}/target/classes:{(self.folder / 'path').read_text()}"
@@ -143,7 +127,7 @@ class NewProjectTest(ManualTest):
     def test_the_first_program_works_in_a_jar_from_the_shade_plugin(self) -> None:
         self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         shell(
-            "mvn -B package org.apache.maven.plugins:maven-shade-plugin:3.6.0:shade",
+            "mvn -B package org.apache.maven.plugins:maven-shade-plugin:3.6.2:shade",
             self.folder,
         )
         output = self.output_of(f"java -cp {self.folder}/target/example-1.jar Example")
@@ -210,11 +194,7 @@ class NewProjectTest(ManualTest):
                 f"-cp {':'.join(map(str, [path, build / module / 'test-classes', *junit, *others]))}"
             )
         tests = unittest.defaultTestLoader.loadTestsFromModule(test_client_java)
-        with (
-            mock.patch.object(test_client_java, "BUILD", build),
-            mock.patch.dict(os.environ),
-        ):
-            os.environ["PATH"] = f"{new_java_home()}/bin:{os.environ['PATH']}"
+        with mock.patch.object(test_client_java, "BUILD", build):
             self.assertTrue(unittest.TextTestRunner().run(tests).wasSuccessful())
 
 
@@ -224,7 +204,7 @@ class VirtualThreadTest(unittest.TestCase):
             "TICKETLOCK_ENDPOINT": self.enterContext(Server()).grpc
         }
         run(
-            new_java_home() / "bin/java",
+            "java",
             f"@{test_client_java.BUILD}/options",
             "VirtualThreads",
             env=environment,

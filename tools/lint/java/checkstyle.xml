@@ -10,10 +10,6 @@
 
   <module name="TreeWalker">
     <!-- Mistakes -->
-    <module name="IllegalToken">
-      <property name="tokens" value="LITERAL_SYNCHRONIZED"/>
-      <message key="illegal.token" value="A wait in `synchronized` pins a virtual thread on Java 21."/>
-    </module>
     <module name="CovariantEquals"/>
     <module name="DefaultComesLast"/>
     <module name="EmptyCatchBlock"><property name="exceptionVariableName" value="^(expected|ignored)$"/></module>

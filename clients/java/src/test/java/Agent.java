@@ -104,14 +104,10 @@ final class Agent {
         case "notify" ->
             options
                 .onContended(waiters -> print(name, "contended " + waiters))
-                .onReleaseRequested(
-                    it ->
-                        print(
-                            name,
-                            "asked "
-                                + it.message()
-                                + " "
-                                + it.within().plusSeconds(30).toMinutes()));
+                .onReleaseRequested(it ->
+                    print(
+                        name,
+                        "asked " + it.message() + " " + it.within().plusSeconds(30).toMinutes()));
         default -> throw new IllegalArgumentException("unknown option: " + extra);
       }
     }
@@ -252,24 +248,22 @@ final class Agent {
       settings.put(parts[0], new String(HexFormat.of().parseHex(parts[1]), StandardCharsets.UTF_8));
     }
     ClientOptions options = new ClientOptions();
-    settings.forEach(
-        (setting, value) -> {
-          switch (setting) {
-            case "token" -> options.token(value);
-            case "token_file" -> options.tokenFile(Path.of(value));
-            case "ca" -> options.ca(Path.of(value));
-            case "token_function" -> options.tokenFunction(() -> value);
-            case "own_tls" -> options.sslContext(trusting(Path.of(value)));
-            case "header" -> {
-              // The name of a pseudo header begins with a colon.
-              int colon = value.indexOf(':', 1);
-              options.header(value.substring(0, colon), value.substring(colon + 1));
-            }
-            default ->
-                options.certificate(
-                    Path.of(settings.get("cert")), Path.of(settings.get("cert_key")));
-          }
-        });
+    settings.forEach((setting, value) -> {
+      switch (setting) {
+        case "token" -> options.token(value);
+        case "token_file" -> options.tokenFile(Path.of(value));
+        case "ca" -> options.ca(Path.of(value));
+        case "token_function" -> options.tokenFunction(() -> value);
+        case "own_tls" -> options.sslContext(trusting(Path.of(value)));
+        case "header" -> {
+          // The name of a pseudo header begins with a colon.
+          int colon = value.indexOf(':', 1);
+          options.header(value.substring(0, colon), value.substring(colon + 1));
+        }
+        default ->
+            options.certificate(Path.of(settings.get("cert")), Path.of(settings.get("cert_key")));
+      }
+    });
     try (Client other = new Client(command[2], options);
         Lock lock = other.lock(name)) {
       System.err.println(List.of(options, other, lock));

@@ -11,8 +11,7 @@ import java.util.concurrent.TimeUnit;
 
 /**
  * Goal: no wait pins a virtual thread. All of them share one carrier, so the second request could
- * not start while the first one waits. This needs Java 21 or later, and a server in
- * TICKETLOCK_ENDPOINT.
+ * not start while the first one waits. This needs a server in TICKETLOCK_ENDPOINT.
  */
 final class VirtualThreads {
   private static final int THREADS = 1_000;
@@ -22,9 +21,7 @@ final class VirtualThreads {
   public static void main(String[] arguments) throws Exception {
     System.setProperty("jdk.virtualThreadScheduler.parallelism", "1");
     System.setProperty("jdk.virtualThreadScheduler.maxPoolSize", "1");
-    // The tests are compiled for Java 17.
-    ExecutorService threads =
-        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor();
     try (Client client = new Client()) {
       Lock holder = client.lock("virtual");
       List<Future<?>> results = new ArrayList<>();

@@ -33,15 +33,14 @@ final class Callbacks {
   }
 
   void run(Runnable callback) {
-    executor.execute(
-        () -> {
-          try {
-            callback.run();
-          } catch (Throwable error) {
-            // Keep this thread, because the process may be unable to start a replacement.
-            report(error);
-          }
-        });
+    executor.execute(() -> {
+      try {
+        callback.run();
+      } catch (Throwable error) {
+        // Keep this thread, because the process may be unable to start a replacement.
+        report(error);
+      }
+    });
   }
 
   boolean isCurrentThread() {

@@ -549,12 +549,11 @@ final class Claim implements Alarm.Watched {
 
   /** Runs a queue listener unless the wait is over by then, when a position would only confuse. */
   private void callWhileWaiting(Runnable callback) {
-    sessions.callbacks.run(
-        () -> {
-          if (!answer.isDone() && !isStopped) {
-            callback.run();
-          }
-        });
+    sessions.callbacks.run(() -> {
+      if (!answer.isDone() && !isStopped) {
+        callback.run();
+      }
+    });
   }
 
   /** Returns true if the lock is held, and otherwise fails {@code result}. */

@@ -473,12 +473,11 @@ final class Connection implements Transport.Listener {
   }
 
   private void postIfCurrent(Attempt started, Runnable task) {
-    loop.post(
-        () -> {
-          if (attempt == started) {
-            task.run();
-          }
-        });
+    loop.post(() -> {
+      if (attempt == started) {
+        task.run();
+      }
+    });
   }
 
   /** Starts DNS resolution for the next route. {@link #checkLookup} handles the result. */

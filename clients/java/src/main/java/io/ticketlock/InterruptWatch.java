@@ -47,7 +47,6 @@ final class InterruptWatch extends AbstractSelector {
     begin();
   }
 
-  /** On Java 17, this also waits until an interrupt that woke the thread has been counted. */
   void stop() {
     depth--;
     if (depth == 0) {

@@ -39,10 +39,9 @@ final class JvmShutdown {
     }
     try {
       return Stream.of(thread.getStackTrace())
-          .anyMatch(
-              frame ->
-                  frame.getClassName().equals("java.lang.Shutdown")
-                      && frame.getMethodName().equals("exit"));
+          .anyMatch(frame ->
+              frame.getClassName().equals("java.lang.Shutdown")
+                  && frame.getMethodName().equals("exit"));
     } catch (SecurityException denied) {
       return false;
     }

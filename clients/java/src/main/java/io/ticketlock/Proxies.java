@@ -161,11 +161,10 @@ final class Proxies {
     String decoded =
         ENCODED_BYTE
             .matcher(bytes)
-            .replaceAll(
-                found -> {
-                  int value = Integer.parseInt(found.group(1), 16);
-                  return Matcher.quoteReplacement(Character.toString(value));
-                });
+            .replaceAll(found -> {
+              int value = Integer.parseInt(found.group(1), 16);
+              return Matcher.quoteReplacement(Character.toString(value));
+            });
     return decoded.getBytes(StandardCharsets.ISO_8859_1);
   }
 }

@@ -292,11 +292,10 @@ final class Run {
       claim.noteUnlock(outcome);
       CompletableFuture<Boolean> result = new CompletableFuture<>();
       unlocks[index] = result;
-      tasks.add(
-          () -> {
-            claim.explainUnlock(stop.revocation != null);
-            claim.unlock(outcome, result);
-          });
+      tasks.add(() -> {
+        claim.explainUnlock(stop.revocation != null);
+        claim.unlock(outcome, result);
+      });
     }
     // Post the unlocks as a single task, so that they share a message and a commit.
     sessions.loop.post(() -> tasks.forEach(Runnable::run));

@@ -299,13 +299,12 @@ final class Transport {
 
           @Override
           public void onClose(Status status, Metadata trailers) {
-            loop.post(
-                () -> {
-                  if (!isClosed) {
-                    onCallEnded(status);
-                    done.accept(response, response == null ? error(status, trailers) : null);
-                  }
-                });
+            loop.post(() -> {
+              if (!isClosed) {
+                onCallEnded(status);
+                done.accept(response, response == null ? error(status, trailers) : null);
+              }
+            });
           }
         },
         headers.with(token));
@@ -315,12 +314,11 @@ final class Transport {
   }
 
   private void report(Runnable event) {
-    loop.post(
-        () -> {
-          if (!isSessionClosed) {
-            event.run();
-          }
-        });
+    loop.post(() -> {
+      if (!isSessionClosed) {
+        event.run();
+      }
+    });
   }
 
   /**

@@ -7,7 +7,6 @@
  * caller's thread. {@code Claim} and {@code Hold} count reentrant acquisitions, and {@code
  * Sessions} picks a session for each key. {@code Session} is a state machine without I/O, which
  * {@code Connection} drives over a gRPC stream. Except for {@code Run}, these classes are confined
- * to the single {@code Loop} thread: application threads post tasks to it and wait on futures. No
- * code blocks inside a monitor, because that would pin a virtual thread on Java 21.
+ * to the single {@code Loop} thread: application threads post tasks to it and wait on futures.
  */
 package io.ticketlock;

@@ -25,11 +25,10 @@ class BlockedLogIT extends WithServers {
     Client client = connect(address);
     CompletableFuture<LockLostException> lost = new CompletableFuture<>();
     Future<Void> blocked = blockLogAt("blocked/self");
-    inThread(
-        () -> {
-          client.lock("blocked/self", new LockOptions().onLost(lost::complete));
-          return client.lock("blocked/self");
-        });
+    inThread(() -> {
+      client.lock("blocked/self", new LockOptions().onLost(lost::complete));
+      return client.lock("blocked/self");
+    });
     blocked.get();
 
     Client other = connect(address);
@@ -67,11 +66,10 @@ class BlockedLogIT extends WithServers {
   void aClientWorksAndClosesWhileAWarningIsBlocked() throws Exception {
     Client client = connect(serve("").address());
     Future<Void> blocked = blockLogAt("blocked/close");
-    inThread(
-        () -> {
-          client.lock("blocked/close");
-          return client.lock("blocked/close");
-        });
+    inThread(() -> {
+      client.lock("blocked/close");
+      return client.lock("blocked/close");
+    });
     blocked.get();
     assertTrue(inThread(() -> client.lock("k").release()).get(30, TimeUnit.SECONDS));
     client.close();
@@ -100,11 +98,10 @@ class BlockedLogIT extends WithServers {
     Log log = new Log();
     CompletableFuture<Void> blocked = new CompletableFuture<>();
     CompletableFuture<Void> resumed = new CompletableFuture<>();
-    log.submit(
-        () -> {
-          blocked.complete(null);
-          resumed.join();
-        });
+    log.submit(() -> {
+      blocked.complete(null);
+      resumed.join();
+    });
     blocked.get();
 
     // At 50 ms for each record, this would take longer than the test's timeout.

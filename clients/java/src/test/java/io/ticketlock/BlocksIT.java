@@ -33,11 +33,10 @@ class BlocksIT extends WithServers {
     CompletableFuture<String> told = new CompletableFuture<>();
     LockOptions options =
         job()
-            .onLost(
-                loss -> {
-                  held.join().close();
-                  told.complete(loss.reason());
-                });
+            .onLost(loss -> {
+              held.join().close();
+              told.complete(loss.reason());
+            });
     Client.Task<Exception> task =
         lock -> {
           held.complete(lock);

@@ -248,13 +248,12 @@ class ConnectionsIT extends WithServers {
           }
         });
     CompletableFuture<String> request = new CompletableFuture<>();
-    inThread(
-        () -> {
-          while (true) {
-            Socket client = proxy.accept();
-            inThread(() -> tunnel(client, port, request));
-          }
-        });
+    inThread(() -> {
+      while (true) {
+        Socket client = proxy.accept();
+        inThread(() -> tunnel(client, port, request));
+      }
+    });
     assertTrue(connect("hidden.test:8476").lock("k").release());
     assertTrue(request.get().startsWith("CONNECT hidden.test:8476 "));
     assertTrue(request.get().contains("Proxy-Authorization: Basic YW5uOnNlY3JldA=="));

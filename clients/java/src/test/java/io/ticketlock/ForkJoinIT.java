@@ -29,12 +29,11 @@ class ForkJoinIT extends WithServers {
   void noCallRunsAnotherTaskOrFailsInAFullPool() throws Exception {
     ForkJoinPool pool = poolOfOne(1);
     Future<Boolean> hasRunOther =
-        pool.submit(
-            () -> {
-              Future<Void> other = CompletableFuture.runAsync(() -> {}, pool);
-              makeEachCall();
-              return other.isDone();
-            });
+        pool.submit(() -> {
+          Future<Void> other = CompletableFuture.runAsync(() -> {}, pool);
+          makeEachCall();
+          return other.isDone();
+        });
     assertFalse(hasRunOther.get());
   }
 

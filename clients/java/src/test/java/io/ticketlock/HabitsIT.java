@@ -105,11 +105,10 @@ class HabitsIT extends WithServers {
     assertTrue(client.reentrantLock("k").tryLock());
     assertEquals(other.get("k").getHolders(0).getFencingToken(), lock.fencingToken());
     assertFalse(
-        inThread(
-                () ->
-                    lock.isHeldByCurrentThread()
-                        || lock.tryLock()
-                        || lock.tryLock(1, TimeUnit.MILLISECONDS))
+        inThread(() ->
+                lock.isHeldByCurrentThread()
+                    || lock.tryLock()
+                    || lock.tryLock(1, TimeUnit.MILLISECONDS))
             .get());
     inThread(() -> assertThrows(IllegalMonitorStateException.class, lock::unlock)).get();
     lock.unlock();
@@ -130,17 +129,16 @@ class HabitsIT extends WithServers {
     List<Future<?>> workers = new ArrayList<>();
     for (int worker = 0; worker < 8; worker++) {
       workers.add(
-          inThread(
-              () -> {
-                for (int turn = 0; turn < 10; turn++) {
-                  lock.lock();
-                  int before = counter;
-                  client.get("k");
-                  counter = before + 1;
-                  lock.unlock();
-                }
-                return null;
-              }));
+          inThread(() -> {
+            for (int turn = 0; turn < 10; turn++) {
+              lock.lock();
+              int before = counter;
+              client.get("k");
+              counter = before + 1;
+              lock.unlock();
+            }
+            return null;
+          }));
     }
     for (Future<?> worker : workers) {
       worker.get();
@@ -154,15 +152,14 @@ class HabitsIT extends WithServers {
     CompletableFuture<Long> queued = new CompletableFuture<>();
     ReentrantKeyLock lock = client.reentrantLock("k", new LockOptions().onQueued(queued::complete));
     Future<Boolean> worker =
-        inThread(
-            () -> {
-              Thread.currentThread().interrupt();
-              assertThrows(InterruptedException.class, lock::lockInterruptibly);
-              Thread.currentThread().interrupt();
-              lock.lock();
-              lock.unlock();
-              return Thread.interrupted();
-            });
+        inThread(() -> {
+          Thread.currentThread().interrupt();
+          assertThrows(InterruptedException.class, lock::lockInterruptibly);
+          Thread.currentThread().interrupt();
+          lock.lock();
+          lock.unlock();
+          return Thread.interrupted();
+        });
     assertEquals(0, queued.get());
     holder.unlock();
     assertTrue(worker.get());
@@ -200,10 +197,9 @@ class HabitsIT extends WithServers {
             Map.entry(
                 "wait_timeout", () -> client.lock("k", new LockOptions().waitTimeout(negative))),
             Map.entry("permits", () -> client.lock("k", new LockOptions().permits(-1, 3))));
-    cases.forEach(
-        (option, call) -> {
-          String message = assertThrows(RuntimeException.class, call, option).getMessage();
-          assertTrue(message.contains(option), message);
-        });
+    cases.forEach((option, call) -> {
+      String message = assertThrows(RuntimeException.class, call, option).getMessage();
+      assertTrue(message.contains(option), message);
+    });
   }
 }

@@ -38,12 +38,11 @@ class HoldersIT extends WithServers {
     CompletableFuture<Void> pause = pause(client);
     List<Claim> claims =
         IntStream.range(0, 100)
-            .mapToObj(
-                number ->
-                    new Claim(
-                        client.sessions,
-                        number + "k".repeat(number == 50 ? 100_000 : 100),
-                        new LockOptions()))
+            .mapToObj(number ->
+                new Claim(
+                    client.sessions,
+                    number + "k".repeat(number == 50 ? 100_000 : 100),
+                    new LockOptions()))
             .toList();
     claims.forEach(claim -> client.sessions.loop.post(claim::acquire));
     pause.complete(null);
@@ -96,13 +95,12 @@ class HoldersIT extends WithServers {
     Client client = connect(serve("").address(), new ClientOptions().timeout(Duration.ZERO));
     CompletableFuture<Void> start = pause(client);
     Claim claim = new Claim(client.sessions, "k", new LockOptions().waitTimeout(Duration.ZERO));
-    client.sessions.loop.post(
-        () -> {
-          claim.acquire();
-          // This follows the step that begins to connect, as the loading of classes does.
-          client.sessions.loop.events.execute(
-              () -> new CompletableFuture<>().completeOnTimeout(null, 5, TimeUnit.SECONDS).join());
-        });
+    client.sessions.loop.post(() -> {
+      claim.acquire();
+      // This follows the step that begins to connect, as the loading of classes does.
+      client.sessions.loop.events.execute(
+          () -> new CompletableFuture<>().completeOnTimeout(null, 5, TimeUnit.SECONDS).join());
+    });
     start.complete(null);
     assertTrue(claim.answer.get().release());
   }
@@ -118,9 +116,8 @@ class HoldersIT extends WithServers {
         client.lock(
             "k",
             new LockOptions()
-                .onLost(
-                    error ->
-                        seen.complete(error.reason() + " " + other.get("k").getHoldersCount())));
+                .onLost(error ->
+                    seen.complete(error.reason() + " " + other.get("k").getHoldersCount())));
     Future<Lock> waiting = queue(client, "taken");
     client.close();
     assertEquals("CLOSED 1", seen.getNow("not told"));
@@ -147,11 +144,10 @@ class HoldersIT extends WithServers {
         client.lock(
             "first",
             new LockOptions()
-                .onLost(
-                    error -> {
-                      client.close();
-                      wasTold.complete(told.isDone());
-                    }));
+                .onLost(error -> {
+                  client.close();
+                  wasTold.complete(told.isDone());
+                }));
     assertTrue(connect(address).unlockToken("first", first.fencingToken()));
     assertTrue(wasTold.get());
   }
@@ -191,11 +187,10 @@ class HoldersIT extends WithServers {
   private static CompletableFuture<Void> pause(Client client) {
     CompletableFuture<Void> end = new CompletableFuture<>();
     CompletableFuture<Void> started = new CompletableFuture<>();
-    client.sessions.loop.post(
-        () -> {
-          started.complete(null);
-          end.join();
-        });
+    client.sessions.loop.post(() -> {
+      started.complete(null);
+      end.join();
+    });
     started.join();
     return end;
   }

@@ -149,11 +149,10 @@ class HungFilesIT extends WithServers {
     Path pipe = folder.resolve("pipe");
     Path link = Files.createLink(folder.resolve("link"), pipe);
     Files.move(link, folder.resolve(name), StandardCopyOption.ATOMIC_MOVE);
-    closedLater(
-        () -> {
-          Files.delete(folder.resolve(name));
-          resume(pipe);
-        });
+    closedLater(() -> {
+      Files.delete(folder.resolve(name));
+      resume(pipe);
+    });
     return pipe;
   }
 

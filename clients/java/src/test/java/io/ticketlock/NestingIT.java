@@ -75,15 +75,14 @@ class NestingIT extends WithServers {
   /** Returns the message with which this thread would wait for the key "taken". */
   private static LockRequest waitingRequest(Client client) {
     Claim claim = new Claim(client.sessions, "taken", new LockOptions());
-    return client.sessions.ask(
-        result -> {
-          claim.acquire();
-          for (Hold hold : client.sessions.holds) {
-            if (hold.claims.contains(claim)) {
-              result.complete((LockRequest) Call.lock(hold.ticket, Integer.MAX_VALUE).body);
-            }
-          }
-          claim.unlock(null, new CompletableFuture<>());
-        });
+    return client.sessions.ask(result -> {
+      claim.acquire();
+      for (Hold hold : client.sessions.holds) {
+        if (hold.claims.contains(claim)) {
+          result.complete((LockRequest) Call.lock(hold.ticket, Integer.MAX_VALUE).body);
+        }
+      }
+      claim.unlock(null, new CompletableFuture<>());
+    });
   }
 }

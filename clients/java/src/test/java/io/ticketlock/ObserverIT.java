@@ -63,13 +63,11 @@ class ObserverIT extends WithServers {
             " before the call timed out; while the request was queued, the lock was ",
             unused -> client.run("k", new LockOptions(), Duration.ofSeconds(1), lock -> null));
 
-    calls.forEach(
-        (cause, call) -> {
-          var error = assertThrows(NotAcquiredException.class, () -> call.run(null));
-          assertTrue(
-              error.text().matches("lock k was not acquired" + cause + holder), error.text());
-          assertEquals(metadata, error.holder().orElseThrow().getMetadataMap());
-        });
+    calls.forEach((cause, call) -> {
+      var error = assertThrows(NotAcquiredException.class, () -> call.run(null));
+      assertTrue(error.text().matches("lock k was not acquired" + cause + holder), error.text());
+      assertEquals(metadata, error.holder().orElseThrow().getMetadataMap());
+    });
     assertFalse(events.toString().contains("secret"));
   }
 

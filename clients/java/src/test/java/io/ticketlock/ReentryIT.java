@@ -63,12 +63,11 @@ class ReentryIT extends WithServers {
         client.lock(
             "k",
             new LockOptions()
-                .onLost(
-                    loss -> {
-                      granted.join().isHeld();
-                      granted.join().release();
-                      losses.add(loss);
-                    }));
+                .onLost(loss -> {
+                  granted.join().isHeld();
+                  granted.join().release();
+                  losses.add(loss);
+                }));
     granted.complete(lock);
     lose(lock.fencingToken());
     assertFalse(inThread(lock::isHeld).get());

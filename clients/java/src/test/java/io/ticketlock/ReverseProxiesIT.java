@@ -75,13 +75,12 @@ class ReverseProxiesIT extends WithServers {
   /** Returns the error of a call whose peer responds to every stream with this frame. */
   private String errorAfter(int type, byte[] payload) throws IOException {
     ServerSocket listener = closedLater(new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1")));
-    inThread(
-        () -> {
-          while (true) {
-            Socket socket = listener.accept();
-            inThread(() -> respond(socket, type, payload));
-          }
-        });
+    inThread(() -> {
+      while (true) {
+        Socket socket = listener.accept();
+        inThread(() -> respond(socket, type, payload));
+      }
+    });
     ClientOptions options = new ClientOptions().timeout(Duration.ZERO);
     Client client = connect("127.0.0.1:" + listener.getLocalPort(), options);
     return assertThrows(UnavailableException.class, () -> client.get("k")).getMessage();

@@ -20,14 +20,13 @@ final class ThreadLimitProgram {
 
   public static void main(String[] arguments) throws Exception {
     CountDownLatch reported = new CountDownLatch(LOCKS);
-    Thread.setDefaultUncaughtExceptionHandler(
-        (thread, error) -> {
-          if (error instanceof ListenerFailure) {
-            reported.countDown();
-          } else {
-            error.printStackTrace();
-          }
-        });
+    Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+      if (error instanceof ListenerFailure) {
+        reported.countDown();
+      } else {
+        error.printStackTrace();
+      }
+    });
     ClientOptions options =
         arguments[1].equals("tokenFile")
             ? new ClientOptions().tokenFile(Path.of(arguments[2]))
@@ -85,11 +84,10 @@ final class ThreadLimitProgram {
     LockOptions options =
         new LockOptions()
             .ttl(TTL)
-            .onLost(
-                loss -> {
-                  System.out.println("lost " + number);
-                  throw new ListenerFailure();
-                });
+            .onLost(loss -> {
+              System.out.println("lost " + number);
+              throw new ListenerFailure();
+            });
     client.lock("listener/" + number, options);
     System.out.println("holding " + number);
   }

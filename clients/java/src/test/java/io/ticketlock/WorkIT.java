@@ -55,11 +55,10 @@ class WorkIT extends WithServers {
         lock -> {
           reentry[0] = client.lock("k", new LockOptions().reentrant());
           // The lease of an hour counts as unconfirmed now.
-          client.sessions.loop.post(
-              () -> {
-                Hold hold = client.sessions.holds.iterator().next();
-                hold.connection.expire(hold.ticket);
-              });
+          client.sessions.loop.post(() -> {
+            Hold hold = client.sessions.holds.iterator().next();
+            hold.connection.expire(hold.ticket);
+          });
           throw awaitInterrupt();
         };
     assertFails("EXPIRED", () -> client.run("k", new LockOptions().ttl(Duration.ofHours(1)), work));

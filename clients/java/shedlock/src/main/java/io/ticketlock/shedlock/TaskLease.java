@@ -163,12 +163,11 @@ final class TaskLease {
   private static <T> T await(CompletableFuture<T> future) {
     ReentrantLock guard = new ReentrantLock();
     Condition done = guard.newCondition();
-    future.thenRun(
-        () -> {
-          guard.lock();
-          done.signal();
-          guard.unlock();
-        });
+    future.thenRun(() -> {
+      guard.lock();
+      done.signal();
+      guard.unlock();
+    });
 
     guard.lock();
     try {

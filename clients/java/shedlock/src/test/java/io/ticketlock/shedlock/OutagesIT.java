@@ -156,14 +156,13 @@ class OutagesIT {
     CompletableFuture<Void> blocked = new CompletableFuture<>();
     CompletableFuture<Void> resumed = new CompletableFuture<>();
     Logger logger = Logger.getLogger("io.ticketlock");
-    logger.setFilter(
-        entry -> {
-          if (entry.getMessage().contains(text)) {
-            blocked.complete(null);
-            resumed.join();
-          }
-          return true;
-        });
+    logger.setFilter(entry -> {
+      if (entry.getMessage().contains(text)) {
+        blocked.complete(null);
+        resumed.join();
+      }
+      return true;
+    });
     resources.push(() -> logger.setFilter(null));
     resources.push(() -> resumed.complete(null));
     return blocked;

@@ -60,10 +60,8 @@ class TicketlockLockProviderIT {
           LockAssert.assertLocked();
           assertTrue(
               thread
-                  .submit(
-                      () ->
-                          new TicketlockLockProvider(other)
-                              .lock(task("skipped", HOUR, Duration.ZERO)))
+                  .submit(() ->
+                      new TicketlockLockProvider(other).lock(task("skipped", HOUR, Duration.ZERO)))
                   .get()
                   .isEmpty());
         });
@@ -87,12 +85,11 @@ class TicketlockLockProviderIT {
             1,
             TimeUnit.MINUTES);
     Future<Boolean> hasRunNext =
-        oneThread.submit(
-            () -> {
-              Future<Void> next = CompletableFuture.runAsync(() -> {}, oneThread);
-              provider.lock(task("pooled", HOUR, Duration.ZERO)).orElseThrow().unlock();
-              return next.isDone();
-            });
+        oneThread.submit(() -> {
+          Future<Void> next = CompletableFuture.runAsync(() -> {}, oneThread);
+          provider.lock(task("pooled", HOUR, Duration.ZERO)).orElseThrow().unlock();
+          return next.isDone();
+        });
     assertFalse(hasRunNext.get());
     oneThread.shutdown();
   }
