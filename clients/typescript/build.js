@@ -21,7 +21,7 @@ for (const flags of [
     "--module",
     "commonjs",
     "--moduleResolution",
-    "node10",
+    "bundler",
     "--outDir",
     "dist/commonjs",
     "--noCheck",

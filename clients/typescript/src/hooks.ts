@@ -81,6 +81,7 @@ export function ownTlsSource(
     settings.secureContext ??= tls.createSecureContext(settings);
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
+    // eslint-disable-next-line preserve-caught-error -- The cause can quote a private key or its passphrase.
     throw new TypeError(
       `tls: ${code ?? "invalid configuration"}; expected valid options for Node's tls.connect()`,
     );

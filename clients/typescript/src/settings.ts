@@ -250,12 +250,10 @@ function readAuthorities(file: string): string[] {
 }
 
 function defaultAuthorities(): string[] {
-  // `getCACertificates` requires Node.js 22.15. It also reads the Windows and macOS trust stores.
-  const newerTls = tls as { getCACertificates?: (type: string) => string[] };
-  const system = newerTls.getCACertificates?.("system") ?? [];
   return [
     ...tls.rootCertificates,
-    ...system,
+    // This also reads the Windows and macOS trust stores.
+    ...tls.getCACertificates("system"),
     ...systemFiles().map((file) => readFileSync(file, "utf8")),
   ];
 }

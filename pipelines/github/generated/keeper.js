@@ -1317,11 +1317,10 @@ function readAuthorities(file) {
   return certificates;
 }
 function defaultAuthorities() {
-  const newerTls = tls;
-  const system = newerTls.getCACertificates?.("system") ?? [];
   return [
     ...tls.rootCertificates,
-    ...system,
+    // This also reads the Windows and macOS trust stores.
+    ...tls.getCACertificates("system"),
     ...systemFiles().map((file) => readFileSync3(file, "utf8"))
   ];
 }
@@ -4963,7 +4962,7 @@ var Stop = class {
   /** Exposes the signal to nested calls while the callback is running. */
   scope;
   controller = new AbortController();
-  /** Mirrors `signal.aborted`, which is slow to read in Node.js 20 because each signal has its own hidden class. */
+  /** Mirrors `signal.aborted`, so that the hot path does not have to read the signal. */
   isAborted = false;
   overrunTimer;
   get signal() {

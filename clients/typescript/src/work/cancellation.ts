@@ -1,8 +1,5 @@
 // Combines everything that can cancel a `run`, `runMany` or `lead` call from outside: the caller's signal, the signals of enclosing
 // callbacks, and `close`.
-//
-// This module avoids `AbortSignal.any`. In Node.js 20, it leaks memory for each call as long as one of the source signals is alive, and it
-// lets an `AbortSignal.timeout` be garbage collected, which then never fires.
 
 import { closed } from "../errors.js";
 import { enclosingSignals } from "../scopes.js";

@@ -25,7 +25,7 @@ export class Stop implements Guard, Wait {
   /** Exposes the signal to nested calls while the callback is running. */
   readonly scope: Scope;
   private readonly controller = new AbortController();
-  /** Mirrors `signal.aborted`, which is slow to read in Node.js 20 because each signal has its own hidden class. */
+  /** Mirrors `signal.aborted`, so that the hot path does not have to read the signal. */
   private isAborted = false;
   private overrunTimer: NodeJS.Timeout | undefined;
 
