@@ -33,7 +33,7 @@ def expand(variables: dict[str, Any]) -> dict[str, str]:
     return expanded
 
 
-def script_of(variables: dict[str, Any], lines: list[str], executor: "Shell") -> str:
+def script_of(variables: dict[str, Any], lines: list[str], executor: Shell) -> str:
     exports = [
         f"export {name}={shlex.quote(it)}" for name, it in expand(variables).items()
     ]

@@ -84,7 +84,7 @@ class Run:
 
     passes_if_skipped = True
 
-    def __init__(self, project: "ProjectTest") -> None:
+    def __init__(self, project: ProjectTest) -> None:
         self.folder = Path(tempfile.mkdtemp(dir=project.folder))
         self.id = str(next(project.run_ids))
         self.workspace = self.folder / "workspace"

@@ -8,18 +8,18 @@ import queue
 import subprocess
 import sys
 import tempfile
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 from processes import BOUND_SECONDS, Server, binary
-from support.cases import TestCase
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients" / "python" / "src"))
 
 import ticketlock  # noqa: E402
 
 
-class ClientTest(TestCase):
+class ClientTest(unittest.TestCase):
     def test_the_blocking_client(self):
         server = self.enterContext(Server())
         with ticketlock.Client(server.grpc) as one, ticketlock.Client(server.grpc, owner="two") as two:

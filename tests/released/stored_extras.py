@@ -205,7 +205,9 @@ def is_kept(stored: object, found: object) -> bool:
             for name, value in stored.items()
         )
     if isinstance(stored, list) and isinstance(found, list):
-        return len(stored) == len(found) and all(map(is_kept, stored, found))
+        return len(stored) == len(found) and all(
+            map(is_kept, stored, found, strict=True)
+        )
     return stored == found
 
 

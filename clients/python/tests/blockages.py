@@ -101,7 +101,6 @@ def thread_of_callback() -> None:
 
 
 def close_in_atexit() -> None:
-    """Python 3.12 starts no threads at that point."""
     client.lock("a", on_lost=lambda _: say("told"))
     atexit.register(client.close)
 

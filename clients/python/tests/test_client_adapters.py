@@ -1,10 +1,10 @@
 """Goal: the examples with the interfaces of redis-py and kazoo behave as the users of those libraries expect."""
 
 import sys
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from processes import BOUND_SECONDS, Server
-from support.cases import TestCase
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -15,7 +15,7 @@ import redis_lock  # noqa: E402
 import ticketlock  # noqa: E402
 
 
-class AdapterTest(TestCase):
+class AdapterTest(unittest.TestCase):
     def setUp(self) -> None:
         self.threads = self.enterContext(ThreadPoolExecutor())
         self.client = self.enterContext(

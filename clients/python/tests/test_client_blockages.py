@@ -12,12 +12,12 @@ import sys
 import tempfile
 import threading
 import time
+import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 from processes import BOUND_SECONDS, Server, binary
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.commands import run
 from support.paths import ROOT
@@ -73,7 +73,7 @@ class Handler(logging.Handler):
         return [record.getMessage() for record in self.records]
 
 
-class BlockageTest(TestCase):
+class BlockageTest(unittest.TestCase):
     def setUp(self) -> None:
         self.earlier_threads = set(threading.enumerate())
         self.handler = Handler()
@@ -399,7 +399,7 @@ class FileTest(BlockageTest):
             lock.unlock()
 
 
-class ProcessTest(TestCase):
+class ProcessTest(unittest.TestCase):
     def check(self, program: str, *lines: str) -> None:
         with Server() as server:
             environment = {
@@ -407,7 +407,7 @@ class ProcessTest(TestCase):
                 "TICKETLOCK_ENDPOINT": server.grpc,
                 "PYTHONPATH": f"{CLIENT}/src:{CLIENT}/tests:{ROOT}/tests/python",
             }
-            # Python 3.12 warns about each fork of a process with threads.
+            # Python warns about each fork of a process with threads.
             options = ["-W", "ignore::DeprecationWarning", "-m", "blockages"]
             done = run(sys.executable, *options, program, env=environment)
         self.assertEqual((done.stdout.splitlines(), done.stderr), (list(lines), ""))

@@ -7,12 +7,12 @@ import pathlib
 import ssl
 import sys
 import tempfile
+import unittest
 from collections.abc import Iterator
 from typing import Any
 from unittest import mock
 
 from processes import Server
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.paths import ROOT
 
@@ -80,7 +80,7 @@ async def lock_in_event_loop(url: str, ca: pathlib.Path | None) -> None:
         await lock.unlock()
 
 
-class CertificateTest(TestCase):
+class CertificateTest(unittest.TestCase):
     def serve(self, names: str = f"IP:127.0.0.1,DNS:{REMOTE_HOST}") -> pathlib.Path:
         """Starts the server with a self-signed certificate for these names, and returns the certificate."""
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))

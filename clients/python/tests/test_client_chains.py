@@ -4,11 +4,11 @@ import gc
 import math
 import sys
 import threading
+import unittest
 from typing import Any
 from unittest import mock
 
 from processes import Server
-from support.cases import TestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -36,7 +36,7 @@ BUSY = {"error": {"code": 8, "reason": "SHARD_BUSY", "retry_after": {"seconds": 
 DENIED = {"error": {"code": 7, "reason": "PERMISSION_DENIED"}}
 
 
-class MessagesTest(TestCase):
+class MessagesTest(unittest.TestCase):
     """Records what the client sends to a real server."""
 
     def connect(self, *flags: str) -> None:
@@ -92,7 +92,7 @@ class MessagesTest(TestCase):
         self.assertLessEqual(sum("unused/" in ticket.key for ticket in tickets), 1)
 
 
-class AnswersTest(TestCase):
+class AnswersTest(unittest.TestCase):
     """Gives the state machine its answers and its time."""
 
     def setUp(self) -> None:

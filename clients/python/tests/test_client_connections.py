@@ -7,11 +7,11 @@ import signal
 import socket
 import sys
 import tempfile
+import unittest
 from unittest import mock
 
 from processes import Server, binary
 from proxies.site import is_ready
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.commands import run
 from support.etcd import running_etcd
@@ -23,7 +23,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class ConnectionTest(TestCase):
+class ConnectionTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
 

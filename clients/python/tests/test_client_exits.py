@@ -10,13 +10,13 @@ import signal
 import sys
 import threading
 import traceback
+import unittest
 from collections.abc import Callable
 from types import FrameType
 from unittest import mock
 
 import uvloop
 from processes import BOUND_SECONDS, Server
-from support.cases import TestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -59,7 +59,7 @@ def interrupt(handler: Callable[..., object]) -> None:
     signal.raise_signal(signal.SIGUSR1)
 
 
-class ExitTest(TestCase):
+class ExitTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.client = self.enterContext(ticketlock.Client(self.server.grpc))
@@ -168,19 +168,17 @@ def interrupt_at(
             raise error
         return trace
 
-    # Python 3.12 only enables opcode events if a frame has asked for them before.
-    sys._getframe().f_trace_opcodes = True
     sys.settrace(trace)
     try:
         function()
-    except (KeyboardInterrupt, Exception):
+    except KeyboardInterrupt, Exception:
         assert error.__traceback__, "another error"
     finally:
         sys.settrace(None)
     return error if error.__traceback__ else None
 
 
-class InterruptionTest(TestCase):
+class InterruptionTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.client = self.enterContext(ticketlock.Client(self.server.grpc))
@@ -249,7 +247,7 @@ class InterruptionTest(TestCase):
         self.assertEqual(count_loops(), 1)
 
 
-class ErrorTest(TestCase):
+class ErrorTest(unittest.TestCase):
     def test_a_rebuilt_error_keeps_its_class_reason_and_text(self) -> None:
         kinds = (
             ticketlock.Error,

@@ -10,12 +10,12 @@ import os
 import pathlib
 import sys
 import tempfile
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest import mock
 
 from processes import BOUND_SECONDS, Server
-from support.cases import AsyncTestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -23,7 +23,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class HabitTest(AsyncTestCase):
+class HabitTest(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         # The debug mode of the tests reports each blocking call.
         asyncio.get_running_loop().set_debug(False)

@@ -4,9 +4,9 @@ import asyncio
 import queue
 import sys
 import threading
+import unittest
 
 from processes import BOUND_SECONDS, Server
-from support.cases import AsyncTestCase
 from support.paths import ROOT
 from support.pauses import pause
 
@@ -15,7 +15,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class HolderTest(AsyncTestCase):
+class HolderTest(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         # The debug mode of the tests makes each future slow.
         asyncio.get_running_loop().set_debug(False)

@@ -4,13 +4,13 @@ import asyncio
 import datetime
 import json
 import sys
+import unittest
 import urllib.parse
 import urllib.request
 from typing import Any
 
 import test_client_session
 from processes import BOUND_SECONDS, Server
-from support.cases import TestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -19,7 +19,7 @@ import ticketlock  # noqa: E402
 from ticketlock._options import outcome  # noqa: E402
 
 
-class JobTest(TestCase):
+class JobTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.client = self.enterContext(ticketlock.Client(self.server.grpc))
@@ -236,7 +236,7 @@ class JobTest(TestCase):
         asyncio.run(scenario())
 
 
-class JobSessionTest(TestCase):
+class JobSessionTest(unittest.TestCase):
     """These tests play the server, for answers that a real one rarely gives."""
 
     def setUp(self) -> None:

@@ -7,13 +7,13 @@ import logging
 import math
 import queue
 import sys
+import unittest
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from processes import BOUND_SECONDS, Server
 from proxy import Proxy
-from support.cases import AsyncTestCase, TestCase
 from support.paths import ROOT
 from support.pauses import pause, wait_for
 
@@ -23,7 +23,7 @@ import ticketlock  # noqa: E402
 from ticketlock._stalls import Stalls  # noqa: E402
 
 
-class LogTest(AsyncTestCase):
+class LogTest(unittest.IsolatedAsyncioTestCase):
     async def test_a_loss_in_an_outage_is_logged_once(self) -> None:
         server = self.enterContext(Server())
         other = await self.enterAsyncContext(ticketlock.aio.Client(server.grpc))
@@ -42,7 +42,7 @@ class LogTest(AsyncTestCase):
         self.assertEqual([it.getMessage() for it in logs.records], [str(loss)])
 
 
-class ReentryTest(AsyncTestCase):
+class ReentryTest(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         logging.disable(logging.WARNING)
         self.addCleanup(logging.disable, logging.NOTSET)
@@ -157,7 +157,7 @@ class ReentryTest(AsyncTestCase):
             self.assertRaisesRegex(ticketlock.Error, "MODE_MISMATCH", self.enter)
 
 
-class StallTest(TestCase):
+class StallTest(unittest.TestCase):
     def test_only_a_long_stall_in_the_last_lease_explains_its_end(self) -> None:
         ticket = SimpleNamespace(key="k", auto_renew=True, lease=30, deadline=130)
         for start, end, reason, is_cause in (

@@ -9,12 +9,12 @@ import sys
 import tempfile
 import threading
 import time
+import unittest
 from concurrent.futures import Future
 from unittest import mock
 from urllib.parse import urlsplit
 
 from processes import BOUND_SECONDS, Server
-from support.cases import TestCase
 from support.paths import ROOT
 from support.pauses import pause, wait_for
 
@@ -32,7 +32,7 @@ def infos(host: str, port: int = 1) -> list[_names.AddressInfo]:
     return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
 
 
-class LookupCase(TestCase):
+class LookupCase(unittest.TestCase):
     def setUp(self) -> None:
         self.is_slow = True
         self.lookups: queue.Queue[tuple[Future, threading.Thread]] = queue.Queue()
@@ -180,7 +180,7 @@ class ClientTest(LookupCase):
             self.assertFalse(client.get("k").holders)
 
 
-class SearchTest(TestCase):
+class SearchTest(unittest.TestCase):
     """The standby's name for the active server differs from that in the list."""
 
     def setUp(self) -> None:

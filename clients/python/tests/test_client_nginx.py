@@ -6,10 +6,10 @@ import signal
 import socket
 import sys
 import tempfile
+import unittest
 
 from processes import Child, Server
 from proxies.reverse_proxies import tool_environment
-from support.cases import TestCase
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -33,7 +33,7 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-class NginxTest(TestCase):
+class NginxTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
 

@@ -5,10 +5,10 @@ import contextlib
 import pickle
 import sys
 import threading
+import unittest
 from collections.abc import Callable
 
 from processes import BOUND_SECONDS, Server
-from support.cases import AsyncTestCase, TestCase
 from support.paths import ROOT
 from support.pauses import pause
 
@@ -31,7 +31,7 @@ def nothing(*_: object) -> None:
     pass
 
 
-class Scene(TestCase):
+class Scene(unittest.TestCase):
     def start(self, *flags: str) -> None:
         self.url = self.enterContext(Server(*flags)).grpc
         self.other = self.enterContext(ticketlock.Client(self.url, owner="other"))
@@ -279,7 +279,7 @@ class BlockingTest(Scene):
                     kind(self.url, observer=observer)
 
 
-class AsyncioTest(Scene, AsyncTestCase):
+class AsyncioTest(Scene, unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         self.start()

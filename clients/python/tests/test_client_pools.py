@@ -5,10 +5,10 @@ import json
 import queue
 import sys
 import tempfile
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from processes import BOUND_SECONDS, Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 
@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class PoolTest(TestCase):
+class PoolTest(unittest.TestCase):
     def setUp(self) -> None:
         self.threads = self.enterContext(ThreadPoolExecutor(2))
         self.server = self.enterContext(Server())
@@ -89,9 +89,7 @@ class PoolTest(TestCase):
             freeze, ticketlock.Freeze("deploy/", False, "ann", "release", freeze.until)
         )
         self.assertAlmostEqual(
-            (
-                freeze.until - datetime.datetime.now(datetime.timezone.utc)
-            ).total_seconds(),
+            (freeze.until - datetime.datetime.now(datetime.UTC)).total_seconds(),
             3600,
             delta=600,
         )

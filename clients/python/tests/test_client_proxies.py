@@ -7,11 +7,11 @@ import socket
 import socketserver
 import sys
 import threading
+import unittest
 from typing import Any
 from unittest import mock
 
 from processes import Server
-from support.cases import TestCase
 from support.paths import ROOT
 from support.pauses import pause
 
@@ -29,7 +29,7 @@ def forward(source: socket.socket, target: socket.socket) -> None:
         target.shutdown(socket.SHUT_WR)
 
 
-class ProxyTest(TestCase):
+class ProxyTest(unittest.TestCase):
     def setUp(self) -> None:
         self.is_reachable_directly = True
         self.proxy_forwards = True

@@ -5,11 +5,11 @@ import http.client
 import os
 import socket
 import sys
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 from processes import BOUND_SECONDS, Child, Server
-from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 from support.pauses import pause
@@ -20,7 +20,7 @@ sys.path.insert(0, str(CLIENT / "src"))
 import ticketlock  # noqa: E402
 
 
-class RuntimeTest(TestCase):
+class RuntimeTest(unittest.TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.environment = {
@@ -30,7 +30,7 @@ class RuntimeTest(TestCase):
         }
 
     def check(self, program: str) -> None:
-        # Python 3.12 warns about each fork of a process with threads.
+        # Python warns about each fork of a process with threads.
         command = [
             sys.executable,
             "-W",

@@ -4,9 +4,9 @@ import math
 import socket
 import sys
 import threading
+import unittest
 
 from processes import BOUND_SECONDS
-from support.cases import TestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -25,7 +25,7 @@ class Receiver:
         pass
 
 
-class ThreadLoopTest(TestCase):
+class ThreadLoopTest(unittest.TestCase):
     def test_it_reads_its_sockets_while_a_timer_is_infinitely_far_away(self) -> None:
         loop = ThreadLoop(needs_spare=lambda: False)
         receiver = Receiver()

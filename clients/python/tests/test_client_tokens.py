@@ -10,10 +10,10 @@ import socket
 import sys
 import tempfile
 import threading
+import unittest
 from unittest import mock
 
 from processes import BOUND_SECONDS, Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
@@ -24,7 +24,7 @@ import ticketlock  # noqa: E402
 from ticketlock import _connection  # noqa: E402
 
 
-class TokenFunctionTest(TestCase):
+class TokenFunctionTest(unittest.TestCase):
     def setUp(self) -> None:
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         access = folder / "access"

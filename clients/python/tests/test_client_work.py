@@ -1,6 +1,5 @@
 """Goal: `run`, `run_many` and `lead` keep their locks until the work has ended, with Python's own ways to cancel, exit and nest."""
 
-import _thread
 import asyncio
 import contextlib
 import contextvars
@@ -11,12 +10,12 @@ import pickle
 import signal
 import sys
 import threading
+import unittest
 import weakref
 from unittest import mock
 
 import anyio
 from processes import BOUND_SECONDS, Server, binary
-from support.cases import AsyncTestCase
 from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
@@ -33,7 +32,7 @@ def never(*_: object) -> None:
     raise AssertionError("the work has begun")
 
 
-class WorkCase(AsyncTestCase):
+class WorkCase(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         logging.disable(logging.WARNING)
@@ -227,9 +226,10 @@ class BlockingTest(WorkCase):
         self.assertFalse(outer.is_held)
         self.assertTrue(self.is_taken())
 
-    def test_ctrl_c_ends_waits_that_it_cannot_wake_as_on_windows(self) -> None:
+    def test_ctrl_c_ends_each_kind_of_wait(self) -> None:
         def press_soon(*_: object) -> None:
-            threading.Timer(0.05, _thread.interrupt_main).start()
+            arguments = threading.main_thread().ident, signal.SIGINT
+            threading.Timer(0.05, signal.pthread_kill, arguments).start()
 
         def wait_for_stop(_, stop: threading.Event) -> None:
             self.assertFalse(stop.wait(0.15))
@@ -242,7 +242,6 @@ class BlockingTest(WorkCase):
 
         handler = signal.signal(signal.SIGINT, signal.default_int_handler)
         self.addCleanup(signal.signal, signal.SIGINT, handler)
-        self.enterContext(mock.patch.object(_waits, "_DELAYS_SIGNALS", True))
         for work in (wait_for_stop, wait_for_loss):
             self.assertRaises(KeyboardInterrupt, self.client.run, "k", work)
         self.other.lock("k")

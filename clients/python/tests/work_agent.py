@@ -102,7 +102,7 @@ class Call:
         self.cancel = threading.Event()
         self.is_told = False
 
-    def next_order(self, stop: threading.Event | asyncio.Event) -> "Call | str":
+    def next_order(self, stop: threading.Event | asyncio.Event) -> Call | str:
         """Waits for the next order. Raises if the work has to fail."""
         order = None
         while not order:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic, sleep
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from ticketlock.v1 import lock_pb2 as pb
@@ -22,7 +22,6 @@ from ticketlock.v1.service_pb2_grpc import LockServiceStub
 
 TTL_SECONDS = 60  # Well above the longest step. A crash blocks the key for this long.
 TEMPORARY = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
-T = TypeVar("T")
 
 
 class LockError(Exception):
@@ -33,7 +32,7 @@ class NotAcquired(LockError):
     """The work has not started, so the call is safe to retry."""
 
 
-def with_lock(
+def with_lock[T](
     key: str,
     work: Callable[[int, Callable[[], None]], T],
     timeout: float = 90,
@@ -132,7 +131,7 @@ def withdraw(ids: dict[str, Any]) -> None:
             unlock(ids)
 
 
-def call(send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:
+def call[T](send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:
     """Tries the servers in turn until the deadline, but for at most 35 s."""
     global free_slots
     deadline = min(deadline, monotonic() + 35)

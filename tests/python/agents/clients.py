@@ -173,5 +173,5 @@ class Commands(Agent):
             return "zombie" not in pathlib.Path(
                 f"/proc/{self.expect(name, 'pid')}/status"
             ).read_text(encoding="utf-8")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False

@@ -192,7 +192,7 @@ class Node:
         try:
             for line in self._events:
                 self._handle(json.loads(line))
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             if not self._is_closing:
                 raise
 

@@ -2,11 +2,11 @@
 
 import json
 import tempfile
+import unittest
 from pathlib import Path
 from typing import Any
 
 from processes import Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import ENVIRONMENT, POSTGRES, empty_postgres, psql
@@ -25,7 +25,7 @@ def health_json(*addresses: str) -> Any:
     return json.loads(health(*addresses, output="json"))
 
 
-class CopyScene(TestCase):
+class CopyScene(unittest.TestCase):
     """`original` and `copy` are the URLs of two empty databases."""
 
     def setUp(self) -> None:

@@ -3,10 +3,10 @@
 import json
 import re
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import Server
-from support.cases import TestCase
 from support.commands import run
 from support.etcd import ETCDCTL, running_etcd
 from support.paths import TARGET
@@ -32,7 +32,7 @@ ACCOUNTS = [
 ]
 
 
-class EtcdScene(TestCase):
+class EtcdScene(unittest.TestCase):
     def start_etcd(self, *options, has_auth=True, **keywords):
         data = Path(self.enterContext(tempfile.TemporaryDirectory()))
         url = self.enterContext(

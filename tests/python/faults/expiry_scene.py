@@ -3,10 +3,10 @@
 import json
 import subprocess
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import BOUND_SECONDS, Child, Server, binary
-from support.cases import TestCase
 from support.clocks import Clock
 from support.commands import run
 from support.pauses import wait_for
@@ -31,7 +31,7 @@ def warnings_of(server: Server) -> dict[str, str]:
     return {it["kind"]: it["message"] for it in warnings if it["kind"] not in ignored}
 
 
-class ExpiryScene(TestCase):
+class ExpiryScene(unittest.TestCase):
     def start_clock(self) -> None:
         self.offset_seconds = 0
         clock_folder = Path(self.enterContext(tempfile.TemporaryDirectory()))

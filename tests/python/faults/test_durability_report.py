@@ -4,10 +4,10 @@ The server's role has no privileges beyond its table, so it cannot see the state
 """
 
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import Child, Server
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import (
@@ -24,7 +24,7 @@ from faults.probes import fetch, readyz
 ASYNCHRONOUS = "asynchronous replication"
 
 
-class DurabilityReportTest(TestCase):
+class DurabilityReportTest(unittest.TestCase):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.admin = self.enterContext(empty_postgres("--wal-level=logical"))

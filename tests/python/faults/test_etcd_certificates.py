@@ -3,10 +3,10 @@
 import shutil
 import signal
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import Child, Server, binary, free_port
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.commands import run
 from support.containers import final_log
@@ -21,7 +21,7 @@ MISSING = "requested a client certificate.*cert_file and key_file"
 REJECTED = "after it received the client certificate"
 
 
-class CertificateScene(TestCase):
+class CertificateScene(unittest.TestCase):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.address = f"127.0.0.1:{free_port()}"

@@ -7,10 +7,10 @@ import signal
 import subprocess
 import tempfile
 import time
+import unittest
 from pathlib import Path
 
 from processes import Child, Server, binary, free_port
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.commands import run
 from support.dns import NameServer, enter_network_with_own_names
@@ -88,7 +88,7 @@ class Member:
         run("iptables", "-F", "OUTPUT")
 
 
-class OneNameTest(TestCase):
+class OneNameTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         folder = cls.enterClassContext(tempfile.TemporaryDirectory())

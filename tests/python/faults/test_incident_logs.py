@@ -5,10 +5,10 @@ import re
 import signal
 import tempfile
 import threading
+import unittest
 from pathlib import Path
 
 from processes import Server, free_port
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import pause, wait_for
 from support.postgres import create_postgres_data, running_postgres
@@ -71,7 +71,7 @@ def whole_log(server):
     return server.seen
 
 
-class IncidentLogTest(TestCase):
+class IncidentLogTest(unittest.TestCase):
     def setUp(self):
         self.data = Path(self.enterContext(tempfile.TemporaryDirectory())) / "data"
         create_postgres_data(self.data, "--username=postgres")

@@ -4,11 +4,11 @@
 """
 
 import tempfile
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from processes import Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import empty_postgres, psql
@@ -29,7 +29,7 @@ def is_granted(server: Server, key: str, **metadata: str) -> bool:
     return "granted" in response
 
 
-class LargeStoreTest(TestCase):
+class LargeStoreTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.slow = self.folder / "slow"

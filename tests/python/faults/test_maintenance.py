@@ -2,10 +2,10 @@
 
 import shutil
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import pause, wait_for
 from support.postgres import empty_postgres, psql
@@ -21,7 +21,7 @@ from faults.probes import (
 )
 
 
-class WarningScene(TestCase):
+class WarningScene(unittest.TestCase):
     def expect_warning(self, server, text):
         server.expect(f"{text}.*maintenance_failed")
         self.assertIn(text, readyz(server))

@@ -1,7 +1,8 @@
 """Goal: a server loads a large journal over a slow link without exceeding PostgreSQL's `statement_timeout`."""
 
+import unittest
+
 from processes import Server
-from support.cases import TestCase
 from support.commands import run
 from support.containers import enter_new_network
 from support.pauses import wait_for
@@ -14,7 +15,7 @@ LOCKS = 1_500
 REQUEST = {"owner": "test", "ttl": "3600s", "metadata": {"text": "x" * 3_900}}
 
 
-class NarrowLinkTest(TestCase):
+class NarrowLinkTest(unittest.TestCase):
     def test_a_takeover_stays_within_the_statement_timeout(self) -> None:
         enter_new_network()
         # With loopback's usual packet size, the socket buffers would hold several megabytes.

@@ -8,12 +8,12 @@ import json
 import signal
 import tempfile
 import time
+import unittest
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from processes import Child, Server, binary, free_port
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import (
@@ -49,7 +49,7 @@ def lock(server, key):
     return ticketlock(server, "lock", key, "--detach", "--ttl=10m", "--wait=25s")
 
 
-class SlowEtcdTest(TestCase):
+class SlowEtcdTest(unittest.TestCase):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         peers = {f"m{it}": f"http://127.0.0.1:{free_port()}" for it in range(3)}
@@ -127,7 +127,7 @@ def is_leader(address):
     return status["leader"] == status["header"]["member_id"]
 
 
-class SlowPostgresTest(TestCase):
+class SlowPostgresTest(unittest.TestCase):
     def setUp(self):
         self.data = Path(self.enterContext(tempfile.TemporaryDirectory()))
         create_postgres_data(self.data, "--username=postgres")

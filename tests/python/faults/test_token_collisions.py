@@ -1,10 +1,10 @@
 """Goal: keys that are locked after a restart or a restore get different fencing tokens, so a token for the wrong key is rejected."""
 
 import tempfile
+import unittest
 from pathlib import Path
 
 from processes import Server, binary
-from support.cases import TestCase
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import empty_postgres
@@ -14,7 +14,7 @@ from faults.probes import is_ready, post
 KEYS = 1_000
 
 
-class TokenCollisionTest(TestCase):
+class TokenCollisionTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 

@@ -41,7 +41,7 @@ def without_ids(output: str) -> str:
 class Host:
     """A running system with the address 192.0.2.NUMBER. `system` is a folder that scripts/prepare.sh has created."""
 
-    def __init__(self, test: "HostsTest", number: int, system: str = "debian") -> None:
+    def __init__(self, test: HostsTest, number: int, system: str = "debian") -> None:
         self.root, network = (
             test.folder / f"host{number}",
             test.new_network(f"host{number}"),
@@ -126,7 +126,7 @@ class Account:
     def fail(self, status: int, command: str) -> str:
         return self.type(f"status=0; {command} || status=$?; test $status = {status}")
 
-    def start(self, script: str) -> "Job":
+    def start(self, script: str) -> Job:
         command = [*self.enter, "bash", "-ec", f"cd\n{script}"]
         job = self.test.enterContext(
             Job(*command, stdin=subprocess.PIPE, start_new_session=True)

@@ -3,11 +3,11 @@
 import datetime
 import json
 import tempfile
+import unittest
 from pathlib import Path
 
 from faults.probes import metric
 from processes import Server, binary, free_port
-from support.cases import TestCase
 from support.certificates import create_certificate
 from support.clocks import Clock, with_wall_clock
 from support.commands import run
@@ -23,7 +23,7 @@ def date_in(days: int) -> str:
     return str(today + datetime.timedelta(days))
 
 
-class AccessTokenTest(TestCase):
+class AccessTokenTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.access = self.folder / "access.toml"
@@ -102,7 +102,7 @@ class AccessTokenTest(TestCase):
         self.assertNotIn("expires", done.stdout)
 
 
-class HealthTest(TestCase):
+class HealthTest(unittest.TestCase):
     """The server's certificate outlives its CA, and the server does not send the CA."""
 
     def setUp(self) -> None:

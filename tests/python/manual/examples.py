@@ -8,10 +8,10 @@ import shlex
 import signal
 import subprocess
 import time
+import unittest
 from typing import Any, NamedTuple
 
 from processes import BOUND_SECONDS, Child
-from support.cases import TestCase
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -107,7 +107,7 @@ class Terminal(Child):
         return super().stop()
 
 
-class ManualTest(TestCase):
+class ManualTest(unittest.TestCase):
     """Runs scripts on the server that `init` makes, in a folder that has the `proto` and `target/debug` of the repository."""
 
     site_type: type[LocalSite] = TeamSite

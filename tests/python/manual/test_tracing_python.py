@@ -2,6 +2,7 @@
 
 import os
 import sys
+import unittest
 from typing import Any
 from unittest import mock
 
@@ -11,7 +12,6 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from processes import Server
 from prometheus_client import REGISTRY
-from support.cases import TestCase
 from support.paths import ROOT
 
 from manual.examples import blocks
@@ -23,7 +23,7 @@ import ticketlock  # noqa: E402
 PAGE = "docs/guides/tracing.md"
 
 
-class TracingTest(TestCase):
+class TracingTest(unittest.TestCase):
     def test_a_waiters_trace_links_to_the_holders(self) -> None:
         exporter = InMemorySpanExporter()
         provider = TracerProvider()

@@ -3,11 +3,11 @@
 import signal
 import socket
 import tempfile
+import unittest
 from pathlib import Path
 
 from faults.probes import fetch
 from processes import Child, binary
-from support.cases import TestCase
 from support.commands import run
 from support.containers import final_log
 from support.dns import enter_network_with_own_names
@@ -42,7 +42,7 @@ def disable_ipv6() -> None:
     Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("1")
 
 
-class ListenAddressTest(TestCase):
+class ListenAddressTest(unittest.TestCase):
     def setUp(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         enter_network_with_own_names(folder, HOSTS)

@@ -31,9 +31,7 @@ class WaitingLineTest(unittest.TestCase):
             *arguments,
         ]
 
-    def on_terminal(
-        self, command: list[str], columns: int = 80
-    ) -> "pexpect.spawn[str]":
+    def on_terminal(self, command: list[str], columns: int = 80) -> pexpect.spawn[str]:
         terminal = pexpect.spawn(
             command[0],
             command[1:],

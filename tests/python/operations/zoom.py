@@ -22,7 +22,7 @@ class Zoom:
     scrape_interval: int
 
     @classmethod
-    def of(cls, panel: dict[str, Any], length: int, scrape_interval: int) -> "Zoom":
+    def of(cls, panel: dict[str, Any], length: int, scrape_interval: int) -> Zoom:
         points = panel.get("maxDataPoints", PANEL_PIXELS)
         step = math.ceil(length / points / scrape_interval) * scrape_interval
         return cls(length, step, scrape_interval)

@@ -56,7 +56,7 @@ class Cell:
         )
         self.held_key, self.awaited_key = f"{prefix}-held", f"{prefix}-awaited"
 
-    def run(self, step: Callable[["Cell"], None]) -> None:
+    def run(self, step: Callable[[Cell], None]) -> None:
         """Records a failure, so that the other cells can continue."""
         try:
             if not self.failure:

@@ -205,7 +205,7 @@ class Network:
         self._entrances: dict[int, Entrance] = {}
         self._listeners: list[asyncio.Server] = []
 
-    async def __aenter__(self) -> "Network":
+    async def __aenter__(self) -> Network:
         for port in PROXY_PORTS:
             self._listeners.append(
                 await asyncio.start_server(self._answer, PROXY_ADDRESS, port)

@@ -86,7 +86,7 @@ class NameServer:
     def silence(self, name: str) -> None:
         self._replies[name] = Reply(NOERROR, delay_seconds=None)
 
-    def __enter__(self) -> "NameServer":
+    def __enter__(self) -> NameServer:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
         return self
 

@@ -2,12 +2,9 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 # No event takes this long, even on a slow machine.
 BOUND_SECONDS = 30.0
-
-T = TypeVar("T")
 
 
 def pause(seconds: float) -> None:
@@ -15,7 +12,7 @@ def pause(seconds: float) -> None:
     time.sleep(seconds)
 
 
-def wait_for(
+def wait_for[T](
     expected: str,
     probe: Callable[[], T | None],
     pause_seconds: float = 0.1,

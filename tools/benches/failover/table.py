@@ -40,7 +40,7 @@ class Tables:
             lines.insert(1, ["-" * width for width in widths])
             print()
             for line in lines:
-                print("|", " | ".join(map(str.ljust, line, widths)), "|")
+                print("|", " | ".join(map(str.ljust, line, widths, strict=True)), "|")
 
 
 def summary(values: list[float]) -> str:

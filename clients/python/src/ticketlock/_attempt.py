@@ -14,7 +14,6 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from ticketlock import _bodies, _callers, _reports
 from ticketlock._calls import Call
@@ -27,7 +26,6 @@ from ticketlock._ticket import Done, Ticket
 from ticketlock._waits import ask, new_event
 from ticketlock.errors import LockLost
 
-_T = TypeVar("_T")
 _NEEDS_AWAIT = (
     "work: the callback returned a coroutine, which would run after the lock is "
     "released; await it inside the callback"
@@ -169,11 +167,11 @@ class _CallingTask:
         self.cancellation: asyncio.CancelledError | None = None
         self._stop = stop
 
-    async def ask(self, start: Callable[[Done[_T]], object]) -> _T:
-        results: list[_T | Exception] = []
+    async def ask[T](self, start: Callable[[Done[T]], object]) -> T:
+        results: list[T | Exception] = []
         woken: asyncio.Future[None] | None = None
 
-        def done(result: _T | Exception) -> None:
+        def done(result: T | Exception) -> None:
             results.append(result)
             if woken and not woken.cancelled():
                 woken.set_result(None)

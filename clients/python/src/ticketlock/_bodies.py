@@ -12,9 +12,7 @@ import inspect
 import types
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
-_T = TypeVar("_T")
 _GENERATORS = (
     types.GeneratorType,
     types.AsyncGeneratorType,
@@ -23,14 +21,14 @@ _GENERATORS = (
 )
 
 
-def check_generator(name: str, function: Callable[..., object], result: _T) -> _T:
+def check_generator[T](name: str, function: Callable[..., object], result: T) -> T:
     """Returns `result`, unless it comes straight from a decorated generator function."""
     if isinstance(result, _GENERATORS) and _wraps(function, is_generator_function):
         raise generator_error(name, function)
     return result
 
 
-def check_coroutine(result: _T, problem: str) -> _T:
+def check_coroutine[T](result: T, problem: str) -> T:
     """Returns `result`, unless it is a coroutine, which nothing would await in time."""
     if isinstance(result, types.CoroutineType):
         result.close()
@@ -38,7 +36,7 @@ def check_coroutine(result: _T, problem: str) -> _T:
     return result
 
 
-def check_locked(function: Callable[..., object], result: _T) -> _T:
+def check_locked[T](function: Callable[..., object], result: T) -> T:
     """Returns the result of a function under `locked`, unless its body is yet to run."""
     problem = (
         "locked: the function returned a coroutine or future, so its body would run "

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable, Iterator
-from typing import TypeVar, cast
+from typing import cast
 
 from ticketlock import _process
 from ticketlock._loops import Loop, Task, Timer
 
-_T = TypeVar("_T")
 # The interval between checks. It only matters if `Call.run` is interrupted again while
 # it requests an immediate check.
 _CHECK_SECONDS = 1.0
@@ -32,8 +31,8 @@ class Call:
     def __init__(self, calls: OpenCalls) -> None:
         self._calls = calls
 
-    def run(self, function: Callable[[], _T]) -> _T:
-        values: list[_T] = []
+    def run[T](self, function: Callable[[], T]) -> T:
+        values: list[T] = []
         stops: list[StopIteration] = []
 
         def execute() -> Iterator[None]:

@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from ticketlock import _api, _holders, _options, _process
 from ticketlock._callers import Callers
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from ticketlock import _messages
     from ticketlock._lock import Claim, Hold
 
-_T = TypeVar("_T")
-_Response = TypeVar("_Response", bound="_messages.Message")
 _log = logging.getLogger("ticketlock")
 # The maximum time that `close` waits for `on_*` callbacks, `run` callbacks, `with`
 # blocks and unlocks.
@@ -331,18 +329,18 @@ class Sessions:
             for connection in connections
         ]
 
-    def _call(
+    def _call[T, ResponseT: _messages.Message](
         self,
         name: str,
         key: str,
         request: _messages.Message,
-        read: Callable[[_Response], _T | Exception],
-        done: Done[_T],
+        read: Callable[[ResponseT], T | Exception],
+        done: Done[T],
         hops: int = 0,
     ) -> None:
         def on_result(result: _messages.Message | Exception) -> None:
             if not isinstance(result, Exception):
-                done(read(cast(_Response, result)))
+                done(read(cast(ResponseT, result)))
                 return
             server = connection.servers.current()
             delay = self.partitions.follow(key, result, server, hops)

@@ -92,7 +92,7 @@ def _changes(code: CodeType, names: list[str]) -> bool:
     """True if `code` assigns or deletes any of the variables in `names`."""
     for instruction in dis.get_instructions(code):
         if instruction.opname.startswith(("STORE_", "DELETE_")):
-            # Since Python 3.13, one instruction can refer to two variables.
+            # One instruction can refer to two variables.
             value = instruction.argval
             variables = value if isinstance(value, tuple) else (value,)
             if any(name in variables for name in names):

@@ -66,7 +66,7 @@ def reading(setting: str, expected: str) -> Iterator[None]:
     """Replaces the errors of a block that loads a file with ones that omit its path."""
     try:
         yield
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise ValueError(f"{setting}: invalid content; expected {expected}") from None
     except OSError as error:
         error.filename = None

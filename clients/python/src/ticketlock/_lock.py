@@ -495,7 +495,7 @@ class Claim:
         try:
             if callback := self.options.callbacks.get(name):
                 callback(value)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             _log.exception("a callback raised an exception")
 
     def _leave_block(self, hold: Hold, done: Done[None]) -> None:

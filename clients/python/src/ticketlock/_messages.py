@@ -11,10 +11,7 @@ Import this module only under `TYPE_CHECKING`, so that it costs nothing at run t
 from __future__ import annotations
 
 from collections.abc import Mapping, MutableMapping, MutableSequence, Sequence
-from typing import Protocol, TypeVar
-
-_Self = TypeVar("_Self")
-_Item = TypeVar("_Item", covariant=True)
+from typing import Protocol
 
 
 class Message(Protocol):
@@ -24,7 +21,7 @@ class Message(Protocol):
 
     def ClearField(self, field_name: str) -> None: ...
 
-    def CopyFrom(self: _Self, other: _Self) -> None: ...
+    def CopyFrom[SelfT](self: SelfT, other: SelfT) -> None: ...
 
     def HasField(self, field_name: str) -> bool: ...
 
@@ -39,10 +36,10 @@ class Parser(Protocol):
     def FromString(self, data: bytes) -> Message: ...
 
 
-class Repeated(Protocol[_Item]):
+class Repeated[ItemT](Protocol):
     """A repeated field that the client appends to."""
 
-    def add(self) -> _Item: ...
+    def add(self) -> ItemT: ...
 
 
 class Duration(Message, Protocol):

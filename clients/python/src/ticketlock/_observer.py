@@ -40,7 +40,7 @@ class Observer:
         """Raises only exits and interrupts, such as `KeyboardInterrupt`."""
         try:
             _bodies.check_coroutine(self._function(observation), _NEVER_AWAITED)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             now = clock()
             if now >= self._warned_at + _WARNING_SECONDS:
                 self._warned_at = now

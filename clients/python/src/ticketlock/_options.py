@@ -508,7 +508,7 @@ def _metadata(value: Any) -> dict[str, str]:
     """Validates metadata, given as a mapping or as a list of pairs."""
     try:
         entries = dict(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise TypeError(
             f"metadata: expected a dictionary of strings, got {type(value).__name__}"
         ) from None

@@ -6,19 +6,16 @@ import inspect
 import threading
 import types
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ticketlock import _bodies, _process
 from ticketlock._client import Sessions
 from ticketlock._lock import Claim
 from ticketlock._ticket import Ticket
 
-_T = TypeVar("_T")
-_Lock = TypeVar("_Lock")
-_Event = TypeVar("_Event")
 # Wraps the application's callback. Takes the claims, their granted tickets and the
 # `stop` event.
-Work = Callable[[list[Claim], list[Ticket], _Event], _T]
+type Work[EventT, T] = Callable[[list[Claim], list[Ticket], EventT], T]
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 NEEDS_ASYNCIO = "work: a coroutine function requires `ticketlock.aio.Client`"
 
@@ -62,21 +59,21 @@ def check_work(work: object, *, is_blocking: bool) -> None:
         raise TypeError(NEEDS_ASYNCIO)
 
 
-def for_one_key(
-    work: Callable[[_Lock, _Event], _T], new_lock: Callable[[Claim, Ticket], _Lock]
-) -> Work[_Event, _T]:
-    def call(claims: list[Claim], tickets: list[Ticket], stop: _Event) -> _T:
+def for_one_key[T, LockT, EventT](
+    work: Callable[[LockT, EventT], T], new_lock: Callable[[Claim, Ticket], LockT]
+) -> Work[EventT, T]:
+    def call(claims: list[Claim], tickets: list[Ticket], stop: EventT) -> T:
         lock = new_lock(claims[0], tickets[0])
         return _bodies.check_generator("work", work, work(lock, stop))
 
     return call
 
 
-def for_all_keys(
-    work: Callable[[dict[str, _Lock], _Event], _T],
-    new_lock: Callable[[Claim, Ticket], _Lock],
-) -> Work[_Event, _T]:
-    def call(claims: list[Claim], tickets: list[Ticket], stop: _Event) -> _T:
+def for_all_keys[T, LockT, EventT](
+    work: Callable[[dict[str, LockT], EventT], T],
+    new_lock: Callable[[Claim, Ticket], LockT],
+) -> Work[EventT, T]:
+    def call(claims: list[Claim], tickets: list[Ticket], stop: EventT) -> T:
         grants = zip(claims, tickets, strict=True)
         locks = {ticket.key: new_lock(claim, ticket) for claim, ticket in grants}
         return _bodies.check_generator("work", work, work(locks, stop))

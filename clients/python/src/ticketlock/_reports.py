@@ -180,7 +180,7 @@ def _result(error: BaseException | None) -> str:
 def _is_acceptable(metadata: Mapping[str, str]) -> bool:
     try:
         size = len("".join([*metadata, *metadata.values()]).encode())
-    except (TypeError, UnicodeError):
+    except TypeError, UnicodeError:
         # An entry is not a string, or has a lone surrogate.
         return False
     return size <= _METADATA_BYTES_MAX

@@ -9,7 +9,7 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from ticketlock import _api, _margins
 from ticketlock._leases import Leases
@@ -35,7 +35,6 @@ from ticketlock.info import ReleaseRequest
 if TYPE_CHECKING:
     from ticketlock import _messages
 
-_T = TypeVar("_T")
 RETRY_SECONDS = 0.2
 # How long a new request waits for its first response while no server is reachable.
 _CONNECT_SECONDS = 5.0
@@ -809,7 +808,7 @@ class Requests:
             self.failure = error
         return error
 
-    def _end(self, ticket: Ticket, notify: Callable[[_T], object], value: _T) -> None:
+    def _end[T](self, ticket: Ticket, notify: Callable[[T], object], value: T) -> None:
         self._remove(ticket)
         self._notifications.append((notify, value))
 

@@ -297,7 +297,7 @@ def _absolute(file: File) -> str:
 def _version(file: str | None) -> object:
     try:
         status = os.stat(file or "")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return status.st_ino, status.st_mtime_ns, status.st_ctime_ns, status.st_size
 

@@ -149,7 +149,7 @@ class ThreadLoop:
                 self._turn()
             except Exception:
                 _log.exception("unexpected error in the client's background thread")
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 # Under gevent, a signal can interrupt the loop. Restart it, because it
                 # is still needed to release the locks.
                 start_thread(self._run, daemon=True)

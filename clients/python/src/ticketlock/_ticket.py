@@ -11,7 +11,7 @@ import math
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from ticketlock import _api, _holders
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
@@ -20,9 +20,8 @@ from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDeta
 if TYPE_CHECKING:
     from ticketlock import _messages
 
-_T = TypeVar("_T")
 # A completion callback, which receives an operation's result or exception.
-Done = Callable[[_T | Exception], object]
+type Done[T] = Callable[[T | Exception], object]
 # A `Done` or a `Recipient` method with its argument type erased, so that one queue can
 # hold them all.
 Notify = Callable[[Any], object]
@@ -474,9 +473,7 @@ def _held_by(
 
 
 def _freeze(wire: _messages.Freeze) -> Freeze:
-    until = datetime.datetime.fromtimestamp(
-        _api.seconds(wire.until), datetime.timezone.utc
-    )
+    until = datetime.datetime.fromtimestamp(_api.seconds(wire.until), datetime.UTC)
     return Freeze(wire.prefix, wire.is_exact, wire.by, wire.reason, until)
 
 

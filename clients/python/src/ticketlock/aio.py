@@ -25,7 +25,7 @@ from collections.abc import (
 )
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports
 from ticketlock._attempt import attempt_in_task
@@ -57,13 +57,7 @@ from ticketlock.info import (  # noqa: F401
 )
 
 if TYPE_CHECKING:
-    # Python 3.10 lacks these. Type checkers know this module even if it is not
-    # installed.
-    from typing_extensions import TypeVarTuple, Unpack
-
     from ticketlock import _messages
-
-    _Arguments = TypeVarTuple("_Arguments")
 
 __all__ = [
     "AlreadyDone",
@@ -79,8 +73,6 @@ __all__ = [
     "from_grpc",
 ]
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _EventLoop = asyncio.AbstractEventLoop
 # Keeps the tasks of async `on_*` callbacks alive, because the event loop only holds
 # weak references to them.
@@ -214,14 +206,14 @@ class Client:
         # entries, because their finalizers would write to the parent's connections.
         self._loops: dict[tuple[_process.Process, _EventLoop], Sessions] = {}
 
-    async def run(
+    async def run[T](
         self,
         key: str,
-        work: Callable[[Lock, asyncio.Event], Awaitable[_T]],
+        work: Callable[[Lock, asyncio.Event], Awaitable[T]],
         *,
         timeout: Seconds | None = None,
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Runs `work(lock, stop)` while holding the lock, and returns its result.
 
         Your callback should exit when the `stop` event is set, and raise if it is not
@@ -271,16 +263,16 @@ class Client:
         check_work(work, is_blocking=False)
         plan = self._plan([key], timeout, options)
         ending = await attempt_in_task(plan, for_one_key(work, Lock))
-        return cast(_T, conclude(ending))
+        return cast(T, conclude(ending))
 
-    async def run_many(
+    async def run_many[T](
         self,
         keys: Iterable[str],
-        work: Callable[[dict[str, Lock], asyncio.Event], Awaitable[_T]],
+        work: Callable[[dict[str, Lock], asyncio.Event], Awaitable[T]],
         *,
         timeout: Seconds | None = None,
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Runs `work(locks, stop)` with all `keys` locked, and returns its result.
 
         Behaves like `run`, but `locks` is a dictionary from key to lock. Keys are
@@ -300,14 +292,14 @@ class Client:
         check_work(work, is_blocking=False)
         plan = self._plan(_options.sorted_keys(keys), timeout, options)
         ending = await attempt_in_task(plan, for_all_keys(work, Lock))
-        return cast(_T, conclude(ending))
+        return cast(T, conclude(ending))
 
-    async def lead(
+    async def lead[T](
         self,
         key: str,
-        work: Callable[[Lock, asyncio.Event], Awaitable[_T]],
+        work: Callable[[Lock, asyncio.Event], Awaitable[T]],
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Joins a leader election, and runs `work(lock, stop)` whenever elected.
 
         The leader is whoever holds `key`. You stop being the leader if the lock is lost
@@ -332,7 +324,7 @@ class Client:
                 plan = candidate.next_term(self._plan([key], None, options))
                 ending = await attempt_in_task(plan, for_one_key(work, Lock))
                 if not queues_again(ending):
-                    return cast(_T, conclude(ending))
+                    return cast(T, conclude(ending))
                 candidate.queue_again(ending)
 
     def lock(
@@ -510,10 +502,10 @@ class Client:
                 return None
             raise
 
-    def locked(
+    def locked[**P, T](
         self, key: str | Callable[..., str], **options: Any
     ) -> Callable[
-        [Callable[_P, Coroutine[Any, Any, _T]]], Callable[_P, Coroutine[Any, Any, _T]]
+        [Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]
     ]:
         """Returns a decorator that runs a coroutine function under the lock.
 
@@ -526,8 +518,8 @@ class Client:
         key_of = _options.key_function(self.lock, key, options)
 
         def decorate(
-            function: Callable[_P, Coroutine[Any, Any, _T]],
-        ) -> Callable[_P, Coroutine[Any, Any, _T]]:
+            function: Callable[P, Coroutine[Any, Any, T]],
+        ) -> Callable[P, Coroutine[Any, Any, T]]:
             _options.check_decorated(function)
             if not inspect.iscoroutinefunction(function):
                 raise TypeError(
@@ -537,9 +529,9 @@ class Client:
                 )
 
             @functools.wraps(function)
-            async def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
+            async def call(*arguments: P.args, **keywords: P.kwargs) -> T:
                 async with self.lock(key_of(*arguments, **keywords), **options) as lock:
-                    result: _T = await function(*arguments, **keywords)
+                    result: T = await function(*arguments, **keywords)
                     _bodies.check_locked(function, result)
                     lock._claim.check_not_closed()
                 return result
@@ -618,11 +610,11 @@ class Client:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _ask(
+    def _ask[T, *Arguments](
         self,
-        operation: Callable[[Sessions, Unpack[_Arguments], Done[_T]], None],
-        *arguments: Unpack[_Arguments],
-    ) -> asyncio.Future[_T]:
+        operation: Callable[[Sessions, *Arguments, Done[T]], None],
+        *arguments: *Arguments,
+    ) -> asyncio.Future[T]:
         sessions = self._sessions()
         return _ask(
             asyncio.get_running_loop(), sessions, operation, sessions, *arguments
@@ -833,11 +825,11 @@ class Lock(BaseLock):
             if self._claim.report:
                 _reports.report_ends([self._claim])
 
-    def _ask(
+    def _ask[T, *Arguments](
         self,
-        operation: Callable[[Unpack[_Arguments], Done[_T]], None],
-        *arguments: Unpack[_Arguments],
-    ) -> asyncio.Future[_T]:
+        operation: Callable[[*Arguments, Done[T]], None],
+        *arguments: *Arguments,
+    ) -> asyncio.Future[T]:
         claim = self._claim
         loop = claim.sessions.loop
         here = asyncio.get_running_loop()
@@ -857,19 +849,19 @@ class Lock(BaseLock):
         return _ask(here, sessions, operation, *arguments)
 
 
-def _ask(
+def _ask[T, *Arguments](
     here: _EventLoop,
     sessions: Sessions | None,
-    operation: Callable[[Unpack[_Arguments], Done[_T]], None],
-    *arguments: Unpack[_Arguments],
-) -> asyncio.Future[_T]:
+    operation: Callable[[*Arguments, Done[T]], None],
+    *arguments: *Arguments,
+) -> asyncio.Future[T]:
     """Starts an operation on the sessions' event loop, and returns a future for it.
 
     The operation gets a completion callback as its last argument.
     """
-    future: asyncio.Future[_T] = here.create_future()
+    future: asyncio.Future[T] = here.create_future()
 
-    def done(result: _T | Exception) -> None:
+    def done(result: T | Exception) -> None:
         if future.done():
             return
         if isinstance(result, BaseException):
@@ -883,7 +875,7 @@ def _ask(
         operation(*arguments, done)
         return future
 
-    def done_in_other_thread(result: _T | Exception) -> None:
+    def done_in_other_thread(result: T | Exception) -> None:
         AsyncioLoop(here).post(lambda: done(result))
 
     if not sessions.loop.post(lambda: operation(*arguments, done_in_other_thread)):
@@ -908,7 +900,7 @@ async def _wait(future: asyncio.Future[None], seconds: float | None) -> None:
         future.exception()
 
 
-def _in_context(callback: Callable[[_T], object]) -> Callable[[_T], object]:
+def _in_context[T](callback: Callable[[T], object]) -> Callable[[T], object]:
     """Wraps an `on_*` callback so that it sees its request's context variables.
 
     If the callback returns a coroutine, the wrapper runs it as a task.
@@ -916,7 +908,7 @@ def _in_context(callback: Callable[[_T], object]) -> Callable[[_T], object]:
     context = contextvars.copy_context()
     context.run(_callers.is_in_callback.set, True)
 
-    def call(value: _T) -> None:
+    def call(value: T) -> None:
         result = callback(value)
         if inspect.iscoroutine(result):
             task = asyncio.create_task(result)

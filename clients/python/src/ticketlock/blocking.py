@@ -14,7 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports, aio
 from ticketlock._attempt import attempt_in_thread
@@ -34,9 +34,6 @@ from ticketlock.info import LockInfo, Observation, ReleaseRequest, WaitDetails
 
 if TYPE_CHECKING:
     from ticketlock import _messages
-
-_T = TypeVar("_T")
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 class Client:
@@ -85,15 +82,15 @@ class Client:
         )
         self._runtimes: dict[_process.Process, _Runtime] = {}
 
-    def run(
+    def run[T](
         self,
         key: str,
-        work: Callable[[Lock, threading.Event], _T],
+        work: Callable[[Lock, threading.Event], T],
         *,
         timeout: Seconds | None = None,
         cancel: threading.Event | None = None,
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Runs `work(lock, stop)` while holding the lock, and returns its result.
 
         The callback runs in the calling thread, and should exit when the `stop` event
@@ -106,17 +103,17 @@ class Client:
         check_work(work, is_blocking=True)
         plan = self._plan([key], timeout, cancel, options)
         ending = attempt_in_thread(plan, for_one_key(work, Lock))
-        return cast(_T, conclude(ending))
+        return cast(T, conclude(ending))
 
-    def run_many(
+    def run_many[T](
         self,
         keys: Iterable[str],
-        work: Callable[[dict[str, Lock], threading.Event], _T],
+        work: Callable[[dict[str, Lock], threading.Event], T],
         *,
         timeout: Seconds | None = None,
         cancel: threading.Event | None = None,
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Runs `work(locks, stop)` with all `keys` locked, and returns its result.
 
         Behaves like `run`, but `locks` is a dictionary from key to lock. See
@@ -125,16 +122,16 @@ class Client:
         check_work(work, is_blocking=True)
         plan = self._plan(_options.sorted_keys(keys), timeout, cancel, options)
         ending = attempt_in_thread(plan, for_all_keys(work, Lock))
-        return cast(_T, conclude(ending))
+        return cast(T, conclude(ending))
 
-    def lead(
+    def lead[T](
         self,
         key: str,
-        work: Callable[[Lock, threading.Event], _T],
+        work: Callable[[Lock, threading.Event], T],
         *,
         cancel: threading.Event | None = None,
         **options: Any,
-    ) -> _T:
+    ) -> T:
         """Joins a leader election, and runs `work(lock, stop)` whenever elected.
 
         The leader is whoever holds `key`. If you lose the lock, the client sets `stop`,
@@ -148,7 +145,7 @@ class Client:
                 plan = candidate.next_term(self._plan([key], None, cancel, options))
                 ending = attempt_in_thread(plan, for_one_key(work, Lock))
                 if not queues_again(ending):
-                    return cast(_T, conclude(ending))
+                    return cast(T, conclude(ending))
                 candidate.queue_again(ending)
 
     def lock(
@@ -279,9 +276,9 @@ class Client:
                 return None
             raise
 
-    def locked(
+    def locked[FunctionT: Callable[..., Any]](
         self, key: str | Callable[..., str], **options: Any
-    ) -> Callable[[_Function], _Function]:
+    ) -> Callable[[FunctionT], FunctionT]:
         """Returns a decorator that runs a sync or async function under the lock.
 
         Takes the same options as `lock`. `key` can be a function that computes the key
@@ -297,7 +294,7 @@ class Client:
         cancel = options.get("cancel")
         _check_cancel(cancel)
 
-        def decorate(function: _Function) -> _Function:
+        def decorate(function: FunctionT) -> FunctionT:
             def call(*arguments: Any, **keywords: Any) -> Any:
                 key = key_of(*arguments, **keywords)
                 claim = self._runtime().claim(Options.of(key, options))
@@ -332,13 +329,13 @@ class Client:
             if _bodies.is_generator_function(function):
                 raise _bodies.generator_error("locked", function)
             if not inspect.iscoroutinefunction(function):
-                return cast(_Function, functools.wraps(function)(call))
+                return cast(FunctionT, functools.wraps(function)(call))
             if cancel:
                 raise TypeError(
                     "cancel: not supported for a coroutine function; "
                     "cancel its task instead"
                 )
-            return cast(_Function, functools.wraps(function)(call_coroutine))
+            return cast(FunctionT, functools.wraps(function)(call_coroutine))
 
         return decorate
 
