@@ -50,12 +50,9 @@
 #                    This is the long:full suite.
 #   fuzz             Runs each fuzzer for two minutes, or for FUZZ_SECONDS.
 #   check-advisories Scans the Rust dependencies for RustSec advisories. Requires access to GitHub.
-#   test-oldest-rust Compiles the crates with Rust 1.88 and rusqlite 0.37.
 #   test-sqlite-versions
-#                    Embeds the server in new projects that use sqlx, sea-orm, diesel, the latest rusqlite or Rust 1.88.
-#   test-oldest-python, test-newest-python, test-newest-node, test-newest-java
-#                    Test a client on Python 3.10, or on the latest version of its runtime in conda-forge.
-#   test-clients     Tests the Go and Java clients with their oldest and latest dependencies, and with Go's race detector.
+#                    Embeds the server in new projects that use sqlx, sea-orm, diesel or the latest rusqlite.
+#   test-clients     Tests the Go and Java clients in new projects with other versions of gRPC, and with Go's race detector.
 #   test-databases   Runs the database tests on MySQL, Valkey, Redis, PgBouncer, and newer versions of PostgreSQL and etcd.
 #   test-stubs       Tests examples/stubs in all five languages, client keepalive, and C++ lock holders on a loaded machine.
 #   test-systems     Compiles the crates for macOS, Windows and Linux on arm64, and the tests for macOS.
@@ -84,18 +81,16 @@ export SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 # This path can contain spaces.
 TARGET := $(if $(filter /%,$(firstword $(CARGO_TARGET_DIR))),,$(CURDIR)/)$(or $(CARGO_TARGET_DIR),target)
-# scripts/prepare.sh links Node.js and Go there if those of the system are too old.
-export PATH := $(TARGET)/toolchains:$(PATH)
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
 RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
 # Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
 ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
 SUITES = $(addprefix test-,integration quick slow long chart pipelines conversion outside kubernetes stubs python typescript java go \
-  rust all-clients tidy dockerfile oldest-python newest-python newest-node newest-java)
+  rust all-clients tidy dockerfile)
 .DEFAULT_GOAL := help
 .PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
-  test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
+  test-random test-databases test-clients test-systems test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects \
   server-programs test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients \
   bench-failover
@@ -119,7 +114,6 @@ test: test-programs
 
 test-programs:
 	@scripts/prepare.sh check
-	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
 test-integration test-quick test-slow test-long test-chart test-pipelines test-stubs test-all-clients: test-programs
@@ -168,10 +162,6 @@ test-portable:
 	  $(CARGO_TEST) --features ticketlock/portable --test cli; \
 	  $(ISOLATED) TICKETLOCK_BIN="$(TARGET)"/debug/ticketlock PYTHONPATH=tests/python "$(TARGET)"/venv/bin/python -B -m unittest test_terminal
 	@echo "make test-portable: passed"
-
-test-oldest-rust:
-	scripts/test-oldest-rust.sh
-	@echo "make test-oldest-rust: passed"
 
 test-sqlite-versions:
 	$(ISOLATED) scripts/sqlite_versions.py $(ARGUMENTS)

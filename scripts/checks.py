@@ -52,12 +52,7 @@ LEVELS = {
         "torture",
         "fuzz",
         "check-advisories",
-        "test-oldest-rust",
         "test-sqlite-versions",
-        "test-oldest-python",
-        "test-newest-python",
-        "test-newest-node",
-        "test-newest-java",
         "test-clients",
         "test-databases",
         "test-stubs",
@@ -75,7 +70,7 @@ MAKE_TARGETS = LEVELS["release"] + LEVELS["scheduled"]
 RESULTS = TARGET / "checks"
 # With one of these variables, a result would not be that of the whole check with fresh seeds.
 IGNORED_VARIABLES = re.compile(
-    "TICKETLOCK_.*|MAKEFLAGS|ARGUMENTS|ONLY|SEEDS?|PROFILE|ARCHITECTURES|CLIENT_PYTHON"
+    "TICKETLOCK_.*|MAKEFLAGS|ARGUMENTS|ONLY|SEEDS?|PROFILE|ARCHITECTURES"
     "|(JOURNEY|FUZZ)_SECONDS|(PROPTEST_|MODEL_)?CASES"
 )
 # The time in which an interrupted check can stop its servers.

@@ -28,7 +28,7 @@ VARIABLES = {
     "TICKETLOCK_ALL_CASES": "1",
 }
 # What `scripts/prepare.sh` installs in the target folder. It has none of our code, so the worktree can share it.
-INSTALLED = ["toolchains", "tools", "venv"]
+INSTALLED = ["tools", "venv"]
 
 
 class NotDetected(Exception):
@@ -82,7 +82,6 @@ class Worktree:
             (self.target / name).symlink_to(main_target / name)
         self._variables = os.environ | VARIABLES
         self._variables["CARGO_TARGET_DIR"] = str(self.target)
-        self._variables["PATH"] = f"{main_target}/toolchains:{os.environ['PATH']}"
 
     def build(self, tests: list[str], log: TextIO) -> None:
         for command in [[*CARGO_TEST, *tests, "--no-run"], *self._agent_builds(tests)]:

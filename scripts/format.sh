@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$target/lint
-PATH=$target/toolchains:$tools/bin:$PWD/tools/lint/node_modules/.bin:$PATH
+PATH=$tools/bin:$PWD/tools/lint/node_modules/.bin:$PATH
 files=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard |
   grep -vxFf tools/lint/unchecked.txt | grep -vE '^(tests/released/[0-9][^/]*|pipelines/github/generated)/')
 

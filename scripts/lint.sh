@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-PATH=$target/toolchains:$target/lint/bin:$PWD/tools/lint/node_modules/.bin:$PATH
+PATH=$target/lint/bin:$PWD/tools/lint/node_modules/.bin:$PATH
 all=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard | grep -vxFf tools/lint/unchecked.txt)
 sources=$(grep -vE '(^|/)tests?/' <<<"$all")
 
@@ -21,8 +21,8 @@ check "$all" '\.pyi?$' ruff check --quiet --no-cache --config tools/lint/ruff.to
 check "$all" '\.[cm]?tsx?$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
 check "$all" '^src\/.*\.js$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
 check "$sources" '\.pyi?$' mypy --strict --follow-imports silent --ignore-missing-imports --cache-dir "$target/lint/cache"
-check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES2022 --lib ES2022,ESNext.Disposable --module NodeNext \
-  --typeRoots clients/typescript/node_modules/@types
+check "$sources" '\.[cm]?tsx?$' tsc --noEmit --strict --skipLibCheck --target ES2025 --lib ES2025,ESNext.Disposable --module NodeNext \
+  --types node --typeRoots clients/typescript/node_modules/@types
 tools/lint/go.sh
 tools/lint/java.sh
 cargo clippy --workspace --all-targets --locked -- -D warnings

@@ -17,8 +17,7 @@ cp -rT packaging/wheel "$wheel"
 export CARGO_TARGET_DIR=$target
 emulator=() libc=libc6-dev
 if [ "$architecture" != "$(uname -m)" ]; then
-  rust=$target/tools/rust-arm64/bin
-  export PATH=$rust:$PATH RUSTC=$rust/rustc CARGO_TARGET_DIR=$target/arm64
+  export CARGO_TARGET_DIR=$target/arm64
   export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
   emulator=("$target/tools/qemu/usr/bin/qemu-aarch64-static" -L /usr/aarch64-linux-gnu) libc=libc6-dev-arm64-cross
 fi

@@ -5,20 +5,15 @@
 # It only changes the system if it runs as root with INSTALL_PACKAGES=1, as in continuous integration and in the development container.
 # Otherwise, it names the missing packages. All else goes into target/, and needs no root: the packages of Prometheus, the databases and
 # the proxies are unpacked there, and Python packages get a virtual environment.
-#
-# If the Node.js or Go on the PATH is too old, as those of Debian 12 are, a newer one is linked into target/toolchains.
-# The Makefile and the scripts search that folder first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goals="check test servers chart kubernetes pipelines action systems lint verify dependencies"
 goals+=" databases stubs image release arm64 package bench fuzz rust python typescript java go"
-goals+=" oldest-rust oldest-python newest-python newest-node newest-java"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
-toolchains=$(realpath -m "$target/toolchains")
-PATH=$toolchains:$PATH:/usr/sbin:/sbin
+PATH=$PATH:/usr/sbin:/sbin
 mkdir -p "$tools"
 
 may_install() {
@@ -140,7 +135,7 @@ offline_packages() {
 
 # Installs the object store for the tests of the fencing package. All packages are pinned with hashes, and none runs a script.
 azurite() {
-  node_toolchain
+  toolchain node
   local folder=$tools/azurite
   if cmp -s crates/fencing/tests/azurite/package-lock.json "$folder/installed.json"; then return; fi
   rm -rf "$folder"
@@ -164,42 +159,21 @@ conda() {
 has_version() {
   local output
   output=$("${@:2}" 2>/dev/null) || return 1
-  [[ $output =~ [0-9]+(\.[0-9]+)+ ]] || return 1
+  [[ $output =~ [0-9]+(\.[0-9]+)* ]] || return 1
   printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort --version-sort --check=quiet
 }
 
-# link_toolchain PROGRAMS…: puts only these programs on the PATH, because their folder has others, such as openssl.
-link_toolchain() {
-  mkdir -p "$toolchains"
-  ln --symbolic --relative --force "$@" "$toolchains"
-  hash -r
-}
-
-# The TypeScript client needs Node.js 20, and ESLint needs 20.19.
-node_toolchain() {
-  if has_version 20.19 node --version && command -v npm >/dev/null; then return; fi
-  local version=20.20.2
-  echo "prepare: installing Node.js $version in $tools"
-  if command -v micromamba >/dev/null; then
-    conda "node-$version" "nodejs=$version"
-    link_toolchain "$tools/node-$version"/bin/{node,npm,npx}
-    return
-  fi
-
-  # `make test` also works without micromamba. Debian's npm only runs on Debian's Node.js, so this installs both.
-  need npm:npm
-  npm install --prefix "$tools/node-from-npm" --ignore-scripts --no-audit --no-fund --loglevel=error \
-    "node-linux-$(node --print process.arch)@$version" npm@10.8.2
-  link_toolchain "$tools/node-from-npm"/node_modules/.bin/{node,npm,npx}
-}
-
-# Staticcheck and the benchmark need Go 1.26.
-go_toolchain() {
-  if has_version 1.26 go version; then return; fi
-  local version=1.26.3
-  echo "prepare: installing Go $version in $tools"
-  conda "go-$version" "go-nocgo=$version"
-  link_toolchain "$tools/go-$version"/bin/{go,gofmt}
+# toolchain COMMAND…: fails unless each compiler or runtime on the PATH is recent enough. Debian 12's own packages are too old.
+toolchain() {
+  local -A minimum=([go]=1.27 [javac]=25 [mvn]=3.10 [node]=26 [python3]=3.15)
+  local name argument
+  for name in "$@"; do
+    argument=--version
+    if [ "$name" = go ]; then argument=version; fi
+    if has_version "${minimum[$name]}" "$name" "$argument"; then continue; fi
+    echo "prepare: '$goal' needs $name ${minimum[$name]} or later on the PATH. Install it, or use the container in .devcontainer." >&2
+    exit 1
+  done
 }
 
 # node_packages FOLDER: installs the packages of its lock file, unless they are newer than that.
@@ -208,7 +182,7 @@ node_packages() {
 }
 
 typescript() {
-  node_toolchain
+  toolchain node
   node_packages clients/typescript
   # The build writes this file last. It deletes the old one first, which would disturb tests that are running.
   local built=clients/typescript/dist/commonjs/package.json
@@ -221,7 +195,7 @@ typescript() {
 
 # Installs Checkstyle and google-java-format.
 java_linters() {
-  need mvn:maven
+  toolchain javac mvn
   local folder
   folder=$(realpath -m "$target/lint/java")
   if cmp -s tools/lint/java/pom.xml "$folder/installed.xml"; then return; fi
@@ -240,8 +214,7 @@ client_surroundings() {
 
 # Builds the clients that cargo does not build.
 clients() {
-  # The client and its tests also work with Debian's Go, so `make test` does not need micromamba.
-  if command -v micromamba >/dev/null; then go_toolchain; fi
+  toolchain go javac mvn
   typescript
   node_packages clients/typescript/test/tools
   clients/java/build.sh "$target/clients/java"
@@ -249,30 +222,16 @@ clients() {
   clients/go/build.sh "$target/clients/go"
 }
 
-# newest PACKAGES…: installs their newest versions in the folder of the goal. It replaces an earlier installation, which may be outdated.
-newest() {
-  rm -rf "${tools:?}/$goal"
-  conda "$goal" "$@"
-}
-
-# Adds the packages for the client's tests to the Python in the folder of the goal. The pinned versions do not support every Python.
-python_client_packages() {
-  "$tools/$goal/bin/python" --version
-  "$tools/$goal/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action=ignore \
-    anyio certifi gevent grpcio gunicorn h2 hpack protobuf starlette uvicorn uvloop
-}
-
-# Builds grpcurl for the examples of the manual. Debian has no package for it, and later versions need a newer Go than Debian's.
+# Builds grpcurl for the examples of the manual. Debian has no package for it.
 grpcurl() {
   if [ -x "$tools/bin/grpcurl" ]; then return; fi
   # Without optimisations, the build takes less time.
-  GOBIN=$(realpath "$tools")/bin CGO_ENABLED=0 go install -gcflags='all=-N -l' github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9
+  GOBIN=$(realpath "$tools")/bin CGO_ENABLED=0 go install -gcflags='all=-N -l' github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.4
 }
 
 # python REQUIREMENTS: installs the packages of a requirements file in the virtual environment.
 python() {
-  need python3:python3
-  python3 -c 'import ensurepip' 2>/dev/null || need python3-venv
+  toolchain python3
   local stamp
   stamp=$venv/installed.$(basename "$(dirname "$1")").txt
   if cmp -s "$1" "$stamp"; then return; fi
@@ -293,7 +252,7 @@ crate() {
 test_packages() {
   # The plugins and libraries for gRPC are for the stubs in docs/reference/grpc.md.
   need ip:iproute2 iptables:iptables strace:strace faketime:faketime curl:curl jq:jq openssl:openssl pgrep:procps git:git \
-    wget:wget chromium:chromium certutil:libnss3-tools python3:python3 mvn:maven default-jdk-headless golang-go \
+    wget:wget chromium:chromium certutil:libnss3-tools \
     protobuf-compiler grpc_cpp_plugin:protobuf-compiler-grpc protobuf-compiler-grpc-java-plugin protoc-gen-go protoc-gen-go-grpc \
     libprotobuf-dev libgrpc-java libprotobuf-java libguava-java libgeronimo-annotation-1.3-spec-java
 }
@@ -304,7 +263,7 @@ check() {
   command -v cargo >/dev/null || missing+=("Rust: the command 'cargo' is missing")
   command -v cc >/dev/null || missing+=("a C compiler: the command 'cc' is missing")
   if ! command -v apt-get >/dev/null || ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
-    missing+=("Debian 12, whose packages contain the databases, the proxies, Chromium, npm, Java and Go")
+    missing+=("Debian 12, whose packages contain the databases, the proxies and Chromium")
   fi
   [ "$(id -u)" = 0 ] || missing+=("root, to mount file systems and change the network")
   unshare --user true 2>/dev/null || missing+=("user namespaces, in which PostgreSQL runs: 'unshare --user true' fails")
@@ -319,6 +278,7 @@ check() {
 case $goal in
   check)
     check
+    toolchain go javac mvn node python3
     may_install || test_packages
     ;;
   test)
@@ -346,35 +306,14 @@ case $goal in
     node_packages clients/typescript/test/tools
     ;;
   java)
-    need javac:default-jdk-headless mvn:maven
+    toolchain javac mvn
     client_surroundings
     clients/java/build.sh "$target/clients/java"
     ;;
   go)
-    need go:golang-go
+    toolchain go
     client_surroundings
     clients/go/build.sh "$target/clients/go"
-    ;;
-  oldest-rust)
-    conda oldest-rust rust=1.88
-    ;;
-  oldest-python)
-    client_surroundings
-    conda oldest-python python=3.10 pip
-    python_client_packages
-    ;;
-  newest-python)
-    client_surroundings
-    newest python pip
-    python_client_packages
-    ;;
-  newest-node)
-    newest nodejs
-    "$tools/newest-node/bin/node" --version
-    ;;
-  newest-java)
-    newest openjdk
-    "$tools/newest-java/lib/jvm/bin/java" --version
     ;;
   fuzz)
     need c++:g++
@@ -384,7 +323,7 @@ case $goal in
     servers
     ;;
   databases)
-    go_toolchain
+    toolchain go
     current_etcd 3.5.33
     current_etcd 3.6.17
     unpack pgbouncer 'pgbouncer|lib' pgbouncer
@@ -407,23 +346,24 @@ case $goal in
     python scripts/requirements.txt
     ;;
   pipelines)
-    # GitHub runs the action with Node.js 24, and gitlab-ci-local does not start with Debian's version.
+    # GitHub runs the action with Node.js 24.
     conda pipelines act=0.2.87 actionlint=1.7.12 nodejs=24.16.0
     conda compose docker-compose=5.5.1
     need git:git ip:iproute2 openssl:openssl rsync:rsync
-    node_toolchain
+    toolchain node
     node_packages tests/pipelines
     python tests/python/requirements.txt
     ;;
   action)
-    node_toolchain
+    toolchain node
     node_packages pipelines/github
     ;;
   systems)
-    conda systems rust=1.94 rust-std-{aarch64-apple-darwin,aarch64-unknown-linux-gnu,x86_64-pc-windows-msvc}=1.94 zig
+    rustup target add aarch64-apple-darwin aarch64-unknown-linux-gnu x86_64-pc-windows-msvc
+    conda systems zig
     ;;
   lint)
-    go_toolchain
+    toolchain go
     java_linters
     typescript
     node_packages tools/lint
@@ -443,13 +383,12 @@ case $goal in
     ;;
   release)
     command -v helm >/dev/null || conda helm kubernetes-helm
-    need default-jdk-headless mvn:maven
-    node_toolchain
+    toolchain javac mvn node
     node_packages clients/typescript
     python scripts/requirements.txt
     ;;
   arm64)
-    conda rust-arm64 rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
+    rustup target add aarch64-unknown-linux-gnu
     need gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     unpack qemu . qemu-user-static
     ;;
@@ -464,8 +403,8 @@ case $goal in
     offline_packages postgresql prometheus prometheus-alertmanager curl openssh-server git
     ;;
   bench)
-    need valgrind:valgrind python3:python3
-    go_toolchain
+    need valgrind:valgrind
+    toolchain go python3
     servers
     if command -v micromamba >/dev/null; then
       conda conda/redis-server redis-server

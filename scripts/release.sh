@@ -4,7 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-PATH=$target/toolchains:$PATH
 output=$target/package
 version=$(sed -En 's/^version = "(.*)"/\1/p' Cargo.toml)
 read -ra architectures <<<"${*:-x86_64 aarch64}"

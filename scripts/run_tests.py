@@ -26,7 +26,7 @@ LOGS = TARGET / "test-logs"
 CORES = os.cpu_count() or 1
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace"]
-# Since Python 3.12, unittest exits with this status if it has found no test.
+# unittest exits with this status if it has found no test.
 NO_TESTS_STATUS = 5
 # These variables set the length or the cases of a test. All others with this prefix are the user's settings for the product.
 TEST_SETTINGS = re.compile(
@@ -217,8 +217,8 @@ def python_modules(suite: Suite) -> list[Module]:
 def python_programs(suite: Suite, only: list[str]) -> list[Program]:
     # A suite that needs no packages does not create the virtual environment.
     prepared = TARGET / "venv/bin/python"
-    default = str(prepared) if prepared.exists() else sys.executable
-    unittest = [os.environ.get("CLIENT_PYTHON", default), "-m", "unittest", "--verbose"]
+    python = str(prepared) if prepared.exists() else sys.executable
+    unittest = [python, "-m", "unittest", "--verbose"]
     for part in only:
         unittest += ["-k", part]
 
@@ -241,7 +241,7 @@ def set_environment(suite: Suite) -> None:
         os.environ.setdefault(name, str(value))
     os.environ.setdefault("RUST_TEST_THREADS", str(CORES + 1))
 
-    path = [*suite.path, TARGET / "toolchains", os.environ["PATH"], "/usr/sbin:/sbin"]
+    path = [*suite.path, os.environ["PATH"], "/usr/sbin:/sbin"]
     os.environ.update(
         PATH=":".join(map(str, path)),
         SHELL="/bin/sh",

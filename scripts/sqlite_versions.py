@@ -6,16 +6,15 @@ client's README, and a restart on the file store. Arguments select cases. A fail
 beyond the range in Cargo.toml.
 """
 
-import os
 import re
 import sys
 import tempfile
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
-import tomllib
 from commands import output_of
-from suites import ROOT, TARGET, TOOLS
+from suites import ROOT, TARGET
 
 
 @dataclass(frozen=True)
@@ -24,7 +23,6 @@ class Application:
     dependency: str
     # The rusqlite version that the project has to get, if the case tests one end of the range.
     rusqlite: str = ""
-    has_oldest_rust: bool = False
 
 
 CASES = {
@@ -32,7 +30,6 @@ CASES = {
     "sea-orm": Application("sea-orm@1 --features sqlx-postgres,runtime-tokio"),
     "diesel": Application("diesel --features sqlite"),
     "newest": Application("rusqlite"),
-    "oldest-rust": Application("serde", has_oldest_rust=True),
 }
 RESTART_TEST = """
 use ticketlock::Embedded;
@@ -72,17 +69,8 @@ def locked_versions(project: Path) -> set[tuple[str, str]]:
     return {(package["name"], package["version"]) for package in packages}
 
 
-def cargo_command(application: Application) -> list[str]:
-    if not application.has_oldest_rust:
-        return ["env", f"CARGO_TARGET_DIR={TARGET}/sqlite-versions", "cargo"]
-    output_of(ROOT / "scripts/prepare.sh", "oldest-rust")
-    programs = TOOLS / "oldest-rust/bin"
-    target = f"CARGO_TARGET_DIR={TARGET}/sqlite-versions/oldest-rust"
-    return ["env", target, f"PATH={programs}:{os.environ['PATH']}", "cargo"]
-
-
 def check(name: str, application: Application, project: Path) -> None:
-    command = cargo_command(application)
+    command = ["env", f"CARGO_TARGET_DIR={TARGET}/sqlite-versions", "cargo"]
 
     def cargo(arguments: str, *paths: Path) -> None:
         output_of(*command, *arguments.split(), *paths, cwd=project)

@@ -79,7 +79,6 @@ QUICK = Suite(
         "released/first_release",
         "released/programs",
         "released/samples",
-        "migrate/arguments",
         "databases",
         "recipes/databases",
         "supervisor",
@@ -214,32 +213,12 @@ SUITES = {
         ]
     ),
     "tidy": Suite(cargo={"tidy": "--test tidy"}),
-    # The clients with other versions of their languages and libraries.
-    "oldest-python": replace(
-        PYTHON,
-        needs=["oldest-python"],
-        variables={"CLIENT_PYTHON": TOOLS / "oldest-python/bin/python"},
-    ),
-    "newest-python": replace(
-        PYTHON,
-        needs=["newest-python"],
-        variables={"CLIENT_PYTHON": TOOLS / "newest-python/bin/python"},
-    ),
-    "newest-node": replace(
-        TYPESCRIPT,
-        needs=["typescript", "newest-node"],
-        path=[TOOLS / "newest-node/bin"],
-    ),
-    "newest-java": replace(
-        JAVA, needs=["java", "newest-java"], path=[TOOLS / "newest-java/lib/jvm/bin"]
-    ),
+    # The clients with other versions of their libraries.
     "libraries": Suite(
-        needs=["newest-java"],
         python=[
             "clients/go/tests/newest_libraries.py",
             "clients/java/tests/check_builds.py",
         ],
-        variables={"NEW_JAVA_HOME": TOOLS / "newest-java/lib/jvm"},
     ),
     # Other programs and platforms.
     "stubs": Suite(

@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 scripts/prepare.sh systems
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 tools=$target/tools
-export CARGO_TARGET_DIR=$target/systems RUSTC=$tools/systems/bin/rustc ZIG_GLOBAL_CACHE_DIR=$target/systems/zig
+export CARGO_TARGET_DIR=$target/systems ZIG_GLOBAL_CACHE_DIR=$target/systems/zig
 mkdir -p "$CARGO_TARGET_DIR"
 
 # zig_program NAME ARGUMENTS…: writes a program that calls zig, without the flags for other compilers that cargo and the crate cc add.
@@ -32,7 +32,7 @@ compile() {
   local name=${1//-/_} cc archiver=ar
   cc=$(zig_program "cc-$2" cc -target "$2" -fno-sanitize=undefined)
   if [[ $1 = *-msvc ]]; then archiver=lib; fi
-  env "CC_$name=$cc" "AR_$name=$(zig_program $archiver $archiver)" "$tools/systems/bin/cargo" check --locked --target "$1" "${@:3}"
+  env "CC_$name=$cc" "AR_$name=$(zig_program $archiver $archiver)" cargo check --locked --target "$1" "${@:3}"
 }
 
 recipes=(-p ticketlock-client -p ticketlock-recipes -Fticketlock-recipes/{etcd,mysql,postgres,redis,json,yaml,toml})

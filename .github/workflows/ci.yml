@@ -13,18 +13,11 @@ jobs:
   format:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # The image has neither Node.js nor Go, so scripts/prepare.sh installs them with micromamba.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add rustfmt
-      - run: .ci/run format
+      - run: .ci/container .ci/run format
 
   test:
     name: ${{ matrix.stage }}
@@ -35,20 +28,11 @@ jobs:
         stage: [dependencies, workspace, lint, quick]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests need Debian 12. They mount file systems, create networks, and leave orphans for an init process to collect.
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
-      - run: .ci/run ${{ matrix.stage }}
+      - run: .ci/container .ci/run ${{ matrix.stage }}
 
   demo:
     needs: format
@@ -73,6 +57,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: rustup update stable
       - run: cargo build --locked
       - name: Start the server as the README does, and run a command under a lock
         run: |
@@ -91,6 +76,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       # This fails at once if the tag, the version and the changelog do not agree.
       - run: scripts/publish.py notes
       - id: list
@@ -113,22 +101,14 @@ jobs:
         check: ${{ fromJSON(needs.tag.outputs.checks) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: scripts/checks.py release "$CHECK"
+      - run: .ci/container scripts/checks.py release "$CHECK"
         env:
           CHECK: ${{ matrix.check }}
-          INSTALL_PACKAGES: 1
       # This check has built the files of the release.
       - uses: actions/upload-artifact@v6
         if: matrix.check == 'package'
@@ -153,6 +133,9 @@ jobs:
         with:
           name: ticketlock-${{ github.ref_name }}
           path: target/package/
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: scripts/publish.py files
       - run: scripts/publish.py image
       - run: scripts/publish.py upload

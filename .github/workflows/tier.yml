@@ -24,6 +24,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - id: list
         run: echo "checks=$(scripts/checks.py "$TIER" --list)" >>"$GITHUB_OUTPUT"
 
@@ -37,23 +40,14 @@ jobs:
         check: ${{ fromJSON(needs.list.outputs.checks) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
-      - run: scripts/checks.py "$TIER" "$CHECK"
+      - run: .ci/container scripts/checks.py "$TIER" "$CHECK"
         env:
           CHECK: ${{ matrix.check }}
-          INSTALL_PACKAGES: 1
       - uses: actions/upload-artifact@v6
         if: always()
         with:
@@ -76,6 +70,9 @@ jobs:
       - uses: actions/download-artifact@v7
         with:
           merge-multiple: true
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       # With this shell, a failure in a pipe fails the step.
       - shell: bash
         run: scripts/checks.py "$TIER" --table | sed 's/^/    /' | tee -a "$GITHUB_STEP_SUMMARY"
