@@ -92,7 +92,7 @@ fn change_counts(folder: &str, name: &str) {
     let counts = RefCountManager::new(FileStorage::open(folder).expect("opened"));
     let mut out = std::io::stdout();
     writeln!(out).expect("written");
-    for number in 0..usize::MAX {
+    for number in 0..u64::MAX {
         let (adds, resource, node) = nth_change(name, number);
         if adds {
             counts
