@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use test_support::built::in_target;
 use test_support::cli_server::ServerProcess;
 use test_support::programs::isolated;
 
@@ -22,7 +23,10 @@ fn cargo(folder: &Path, args: &[&str]) -> Output {
     let run = |network: &[&str]| {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.current_dir(folder).args(args).args(network);
-        command.env("CARGO_TARGET_DIR", target()).output().expect("cargo runs")
+        command
+            .env("CARGO_TARGET_DIR", in_target("outside"))
+            .output()
+            .expect("cargo runs")
     };
     let offline = run(&["--offline"]);
     if offline.status.success() {
@@ -38,13 +42,6 @@ fn cargo(folder: &Path, args: &[&str]) -> Output {
     online
 }
 
-/// A folder inside the target folder of this build, so that the output of cargo is not in the source tree.
-fn target() -> PathBuf {
-    let test = std::env::current_exe().expect("a path");
-    // TARGET/PROFILE/deps/TEST
-    test.ancestors().nth(3).expect("a target folder").join("outside")
-}
-
 #[test]
 fn an_application_outside_the_workspace_works() {
     let folder = root().join("tests/outside");
@@ -52,7 +49,7 @@ fn an_application_outside_the_workspace_works() {
     std::fs::copy(root().join("Cargo.lock"), folder.join("Cargo.lock")).expect("a lock file");
     cargo(&folder, &["build", "--quiet"]);
     let server = ServerProcess::start();
-    let program = target().join("debug/ticketlock-outside");
+    let program = in_target("outside").join("debug/ticketlock-outside");
     let output = isolated(program).arg(&server.endpoint).output().expect("it runs");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(

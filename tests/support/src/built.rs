@@ -5,8 +5,10 @@ use std::path::PathBuf;
 /// Returns the folder of the profile, such as `target/debug`.
 fn profile() -> PathBuf {
     let test = std::env::current_exe().expect("the path of the test program");
-    let profile = test.ancestors().nth(2);
-    profile.expect("the test program is in PROFILE/deps").to_owned()
+    let profile = test.ancestors().nth(5);
+    profile
+        .expect("the test program is in PROFILE/build/PACKAGE/HASH/out")
+        .to_owned()
 }
 
 /// Returns the path of a file in the target folder.
