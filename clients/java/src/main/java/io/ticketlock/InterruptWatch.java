@@ -4,8 +4,11 @@ import java.nio.channels.SelectionKey;
 import java.nio.channels.Selector;
 import java.nio.channels.spi.AbstractSelectableChannel;
 import java.nio.channels.spi.AbstractSelector;
+import java.util.Arrays;
 import java.util.Set;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.LockSupport;
 
 /**
  * Distinguishes the application's interrupts from the client's own, even though a thread has a
@@ -17,6 +20,11 @@ import java.util.concurrent.atomic.AtomicLong;
  * unregisters the hook, so {@link Interrupter} also checks the thread's interrupt status.
  */
 final class InterruptWatch extends AbstractSelector {
+  /** Bounds {@link #awaitInterrupts}, because another thread's interrupt can block in I/O. */
+  private static final long AWAIT_NANOS_MAX = TimeUnit.SECONDS.toNanos(1);
+
+  private static final long POLL_NANOS = TimeUnit.MICROSECONDS.toNanos(100);
+
   /** How many times other application threads have interrupted the watched thread. */
   final AtomicLong interrupts = new AtomicLong();
 
@@ -45,6 +53,47 @@ final class InterruptWatch extends AbstractSelector {
   void start() {
     depth++;
     begin();
+  }
+
+  /**
+   * Waits until an interrupt that the watched thread has already seen is counted. Call it before
+   * {@link #stop}, which would make the watch miss that interrupt.
+   *
+   * <p>{@link Thread#interrupt} wakes its target first and calls the hook afterwards, so a callback
+   * can catch the exception and return in between. The only trace of such an interrupt is the stack
+   * of its sender. Java cannot enumerate virtual threads, so this only finds platform threads.
+   */
+  void awaitInterrupts() {
+    long start = System.nanoTime();
+    for (Thread other : platformThreads()) {
+      while (other != thread && isInterrupting(other)) {
+        if (System.nanoTime() - start > AWAIT_NANOS_MAX) {
+          return;
+        }
+        LockSupport.parkNanos(POLL_NANOS);
+      }
+    }
+  }
+
+  private Thread[] platformThreads() {
+    ThreadGroup root = thread.getThreadGroup();
+    while (root.getParent() != null) {
+      root = root.getParent();
+    }
+    // The margin is for threads that start in the meantime.
+    Thread[] threads = new Thread[2 * root.activeCount()];
+    return Arrays.copyOf(threads, root.enumerate(threads));
+  }
+
+  private static boolean isInterrupting(Thread other) {
+    // Most threads are waiting, and reading a state is much cheaper than reading a stack.
+    Thread.State state = other.getState();
+    if (state != Thread.State.RUNNABLE && state != Thread.State.BLOCKED) {
+      return false;
+    }
+    return Arrays.stream(other.getStackTrace())
+        .filter(frame -> frame.getMethodName().equals("interrupt"))
+        .anyMatch(frame -> frame.getClassName().startsWith("java.lang."));
   }
 
   void stop() {

@@ -142,12 +142,17 @@ final class Interrupter {
 
   /**
    * Clears the interrupt status, and records whether the application cancelled the call. {@code
-   * error} is what the callback threw, or null.
+   * error} is what the callback threw, or null. {@link #wasInterrupted} is only reliable if {@code
+   * mustFinish} is set.
    */
-  void endWork(Throwable error) {
+  void endWork(Throwable error, boolean mustFinish) {
     guard.lock();
     try {
       isWorking = false;
+      // The wait inspects other threads, so skip it unless the count can change the result.
+      if (mustFinish || watch.hasSent || (error != null && wrapsInterrupt(error))) {
+        watch.awaitInterrupts();
+      }
       // Order: clear the status before stopping the watch, so that no interrupt is cleared without
       // being counted.
       boolean hadStatus = Thread.interrupted();
@@ -223,6 +228,10 @@ final class Interrupter {
       // in an ExecutionException. A cancelled callback may have thrown the exception itself.
       return error instanceof InterruptedException && !isRequested();
     }
+    return wrapsInterrupt(error);
+  }
+
+  private static boolean wrapsInterrupt(Throwable error) {
     return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
         .limit(CAUSES_MAX)
         .anyMatch(InterruptedException.class::isInstance);

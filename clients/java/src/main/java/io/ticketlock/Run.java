@@ -68,9 +68,9 @@ final class Run {
     }
 
     Ending.Result<T> result = call(work, locks);
-    stop.endWork(result.error());
     boolean mustFinish =
         Messages.dependsOnRuns(options.terms) && !claims.stream().allMatch(Claim::hasJobSucceeded);
+    stop.endWork(result.error(), mustFinish);
     Ending.Cause cause = stop.cause();
     if (cause == null
         && mustFinish

@@ -72,9 +72,12 @@ final class Stop implements Claim.Listener {
     }
   }
 
-  /** Marks the callback as finished. {@code error} is what it threw, or null. */
-  void endWork(Throwable error) {
-    interrupter.endWork(error);
+  /**
+   * Marks the callback as finished. {@code error} is what it threw, or null. {@code mustFinish} is
+   * true for a job that has to run again if it was interrupted.
+   */
+  void endWork(Throwable error, boolean mustFinish) {
+    interrupter.endWork(error, mustFinish);
     cancelWarningUnlessWorking();
     if (deadline != Clock.NEVER) {
       sessions.loop.post(this::cancelTimer);
