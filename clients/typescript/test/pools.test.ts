@@ -84,7 +84,7 @@ test("a waiter sees a freeze, a promotion and a thaw", async (t) => {
     new EventEmitter(),
   ];
   const seen = on(emitter, "details");
-  const next = async (): Promise<WaitDetails> => (await seen.next()).value[0];
+  const next = async (): Promise<WaitDetails> => (await seen.next()).value?.[0];
   await operate(url, "freeze deploy/ --for 1h --reason release");
   const waiter = client.lock("deploy/web", {
     onWaitDetails: (details) => emitter.emit("details", details),

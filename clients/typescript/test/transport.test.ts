@@ -34,7 +34,7 @@ function startPeer(t: TestContext, handler: Handler): Promise<string> {
   const server = http2.createServer();
   server.on("stream", (stream, headers) => {
     stream.on("error", () => undefined);
-    handler(stream, headers);
+    handler(stream as http2.ServerHttp2Stream, headers);
   });
   return listen(t, server);
 }
@@ -115,7 +115,7 @@ test("errors have the codes and texts of RST_STREAM and GOAWAY, and a long messa
 test("no call is sent before the peer's SETTINGS have arrived", async (t) => {
   const received: Buffer[] = [];
   const silent = createServer((socket) => {
-    socket.on("data", (chunk) => received.push(chunk));
+    socket.on("data", (chunk: Buffer) => received.push(chunk));
   });
   const client = connect(t, await listen(t, silent), { timeoutMs: 0 });
   await assert.rejects(client.get("k"), { reason: "DEADLINE_EXCEEDED" });
