@@ -137,20 +137,36 @@ async fn forward(
 ) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
-        let count = from.read(&mut buffer).await?;
+        let mut count = read(&mut from, &mut buffer, bytes).await?;
         if count == 0 {
             return Ok(());
         }
-        if let Some(bytes) = bytes {
-            bytes.fetch_add(count, Ordering::Relaxed);
-        }
-        let state = *link
-            .wait_for(|link| ![cut, Link::Forgotten].contains(link))
-            .await
-            .map_err(io::Error::other)?;
+        // A heartbeat that is held back must not keep later messages from being counted.
+        let read_ahead = async {
+            while let Some(free) = buffer.get_mut(count..)
+                && let Ok(more @ 1..) = read(&mut from, free, bytes).await
+            {
+                count += more;
+            }
+            pending().await
+        };
+        let state = tokio::select! {
+            biased;
+            open = link.wait_for(|link| ![cut, Link::Forgotten].contains(link)) => *open.map_err(io::Error::other)?,
+            never = read_ahead => never,
+        };
         if state == Link::Slow {
             let _ = timeout(Duration::from_secs(2), pending::<()>()).await;
         }
         to.write_all(buffer.get(..count).unwrap_or_default()).await?;
     }
+}
+
+/// Reads once, and adds the length to `bytes`.
+async fn read(from: &mut ReadHalf<'_>, buffer: &mut [u8], bytes: Option<&AtomicUsize>) -> io::Result<usize> {
+    let count = from.read(buffer).await?;
+    if let Some(bytes) = bytes {
+        bytes.fetch_add(count, Ordering::Relaxed);
+    }
+    Ok(count)
 }
