@@ -41,8 +41,7 @@ class FlagsTest(unittest.TestCase):
     def test_the_jvm_prints_no_warning_with_the_flags_of_the_readme(self) -> None:
         readme = "clients/java/README.md"
         (flags,) = re.findall(r"the JVM with `(.*?)`", (ROOT / readme).read_text())
-        version = int(re.findall(r"\d+", run("java", "--version").stdout)[0])
-        options = flags.split() if version >= 24 else []
+        options = flags.split()
         folder = self.enterContext(tempfile.TemporaryDirectory())
         program = pathlib.Path(folder, "Example.java")
         program.write_text(blocks(readme, "java")[0])

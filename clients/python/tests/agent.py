@@ -115,6 +115,8 @@ class Agent:
                 options["token_function"] = lambda: token
             if "own_tls" in options:
                 options["ssl_context"] = ssl.create_default_context(cafile=options.pop("own_tls"))
+                # Like many private CAs, that of the tests has no key usage, which the strict mode requires.
+                options["ssl_context"].verify_flags &= ~ssl.VERIFY_X509_STRICT
             if "header" in options:
                 header, _, value = options.pop("header").partition(":")
                 options["headers"] = {header: value}

@@ -42,6 +42,8 @@ def install_program(root: Path, release: Path | None = None) -> None:
     program = release / "ticketlock" if release else binary("TICKETLOCK_BIN")
     libraries = re.findall(r"/\S+", run("ldd", program).stdout)
     run("cp", "--parents", *libraries, root)
+    # The loader needs its cache for a library outside of the standard directories.
+    run("cp", "--parents", "/etc/ld.so.cache", root)
     run("install", "-D", program, f"{root}{PROGRAM}")
 
 
