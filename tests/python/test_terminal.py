@@ -12,6 +12,7 @@ import unittest
 import pexpect
 
 from processes import BOUND_SECONDS, Server, binary
+from support.pauses import wait_for
 
 # A script that reads its standard input, and then the terminal. It writes each line to the pipe `seen`.
 READER = """
@@ -178,7 +179,7 @@ class TerminalTest(unittest.TestCase):
                 self.addCleanup(process.kill, signal.SIGKILL)
                 process.expect(output)
                 process.ptyproc.fileobj.close()
-                self.assertTrue(select.select([os.pidfd_open(process.pid)], [], [], BOUND_SECONDS)[0], "it continues")
+                wait_for("the process has exited", lambda: not process.isalive())
 
     def test_hang_up(self):
         self.for_each_form(lambda terminal: terminal.shell.ptyproc.fileobj.close())
