@@ -40,7 +40,7 @@ version=$(ticketlock version | sed -En '1s/^[^0-9]*([0-9.]+).*/\1/p')
 
 install -D -m 644 LICENSE "$root/usr/share/doc/ticketlock/copyright"
 install -m 644 "$notices" "$root/usr/share/doc/ticketlock"
-pages=(./*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples,examples/*,grafana,tools/benches}/README.md crates/*/*.md proto/*.md)
+pages=(./*.md design/*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples,examples/*,grafana,tools/benches}/README.md crates/*/*.md proto/*.md)
 cp --recursive --parents docs "${pages[@]}" "$root/usr/share/doc/ticketlock"
 # The manual also links to examples and to the definition of the API.
 grep -oHP '\]\(\K[^):#]+(?=[)#])' "${pages[@]}" | while IFS=: read -r page link; do
