@@ -16,6 +16,6 @@ pub fn pid_space() -> Option<String> {
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 #[must_use]
 pub fn pid_space() -> Option<String> {
-    let name = sysinfo::System::host_name()?;
-    Some(format!("{name} {}", sysinfo::System::boot_time()))
+    let name = sysinfo::System::host_name().ok()?;
+    Some(format!("{name} {}", sysinfo::System::boot_time().ok()?))
 }

@@ -225,7 +225,9 @@ fn read_one(pid: Pid) -> Option<SeenProcess> {
 
 /// Returns those of the selected processes that are alive.
 fn read_processes(selection: ProcessesToUpdate<'_>) -> Vec<SeenProcess> {
-    let mut system = System::new();
+    let Ok(mut system) = System::new() else {
+        return Vec::new();
+    };
     system.refresh_processes_specifics(selection, true, ProcessRefreshKind::nothing().without_tasks());
     system.processes().values().filter_map(convert).collect()
 }
