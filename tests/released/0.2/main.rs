@@ -2,11 +2,15 @@
 //!
 //! Unlike the other files of this folder, this one has no checksum and may change.
 
+// It uses the internals of this tree, so it is not in the library, which also has to build with the baseline release.
+#[path = "../rust/dumps.rs"]
+mod dumps;
+
 use std::path::Path;
 use std::process::Command;
 
+use ticketlock_released::files;
 use ticketlock_released::setup::{Result, run, start_in_memory};
-use ticketlock_released::{dumps, files};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_content_and_fenced_files_open() -> Result {

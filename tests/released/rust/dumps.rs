@@ -13,7 +13,7 @@ use ticketlock::internals::store::{etcd, postgres};
 use ticketlock_recipes::locker::LockerConfig;
 use ticketlock_recipes::{AcquireRequest, Acquired, Hold, LockStore, Stores, format};
 
-use crate::setup::{Result, run, store_url};
+use ticketlock_released::setup::{Result, run, store_url};
 
 pub const DATABASES: [(&str, DatabaseKind); 4] = [
     ("redis", DatabaseKind::Redis),

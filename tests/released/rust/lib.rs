@@ -1,5 +1,4 @@
 //! The code that the test programs of this package share. It is also built with the crates of the baseline release.
 
-pub mod dumps;
 pub mod files;
 pub mod setup;
