@@ -115,13 +115,17 @@ class ProductionTest(HostsTest):
     def wait_for_roles(self, other_role: str = "STANDBY") -> list[str]:
         """Waits until one server is active and the other has this role. Returns their names in that order."""
 
+        def health() -> str:
+            return self.computer.type("ticketlock health || true")
+
         def roles() -> list[str] | None:
-            lines = self.computer.type("ticketlock health || true").splitlines()
+            lines = health().splitlines()
             if [line.split()[0] for line in lines] != ["SERVING", other_role]:
                 return None
             return sorted(SERVERS, key=lambda name: name not in lines[0])
 
-        return wait_for(f"an active server, and one that is {other_role}", roles)
+        expected = f"an active server, and one that is {other_role}"
+        return wait_for(expected, roles, details=health)
 
     def wait_for_alerts(self, query: str, is_expected: Callable[[str], bool]) -> None:
         wait_for(
