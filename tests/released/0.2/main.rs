@@ -1,9 +1,8 @@
 //! Goal: the files, database locks and journals that the crates of version 0.2 have stored still open.
 //!
-//! Unlike the other files of this folder, this one has no checksum and may change.
+//! Unlike the other files of this folder, the Rust files have no checksums and may change.
 
 // It uses the internals of this tree, so it is not in the library, which also has to build with the baseline release.
-#[path = "../rust/dumps.rs"]
 mod dumps;
 
 use std::path::Path;
