@@ -388,7 +388,8 @@ impl Judge {
         }
         let terms = &self.requests[&ticket].terms;
         let is_idle = self.idle_time(ticket, now) > terms.idle_time_max();
-        let is_turn_near = self.longest_hold(terms.key()) <= terms.idle_time_max() * 5;
+        // The server repeats a notice for 500 ms, and the last answer then stays fresh for the idle time.
+        let is_turn_near = self.longest_hold(terms.key()) <= Duration::from_millis(500) + terms.idle_time_max();
 
         // The waiter may have become next before its session's hold ended in the same step.
         let earlier_views = self.previous.keys.iter().filter(|view| &*view.key == terms.key());
