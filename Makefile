@@ -37,7 +37,7 @@
 #   test-outside     Builds and runs an application outside the workspace.
 #   package          Runs `release`, tests each kind of artifact, and follows docs/operate/standby.md with the packages.
 #   image            Builds the container image from those artifacts, without Docker, and tests it. Included in `package`.
-#   compatibility    Builds 0.12.0, and tests its clients and servers with this version in both directions. Requires the Git history.
+#   compatibility    Builds 0.13.0, and tests its clients and servers with this version in both directions. Requires the Git history.
 #   test-kubernetes  Installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Requires the Git history.
 #
 # Weekly tier:

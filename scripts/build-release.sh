@@ -4,8 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 case ${1:-} in
   0.1) commit=0484994 ;;
-  0.12) commit=d135e142 ;;
-  *) echo "usage: build-release.sh 0.1|0.12" >&2; exit 2 ;;
+  0.13) commit=cddaa949 ;;
+  *) echo "usage: build-release.sh 0.1|0.13" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1

@@ -5,7 +5,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from versions import BASELINE, HERE, Server, output_of
+from support.releases import BASELINE
+from versions import HERE, Server, output_of
 
 PROGRAMS = HERE / BASELINE
 

@@ -109,10 +109,7 @@ REQUESTS = """\
 
 
 # Lines of the baseline release that were broken on purpose. Each needs an upgrade step in the changelog.
-BROKEN: set[str] = {
-    "option of serve => --store default: file:ticketlock-data",
-    "ticketlock inspect file:restored -o json => .commits int",
-}
+BROKEN: set[str] = set()
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:

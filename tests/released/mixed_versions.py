@@ -23,8 +23,8 @@ from processes import Child
 from stored_partitions import info
 from stubs import lock_pb2 as api
 from support.pauses import wait_for
+from support.releases import BASELINE
 from versions import (
-    BASELINE,
     HERE,
     PRESENT,
     ROOT,

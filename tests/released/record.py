@@ -27,6 +27,8 @@ def write_checksums(samples: Path) -> None:
     lines = [
         f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
         for path in sorted(samples.iterdir())
+        # This file starts the Rust programs, so it changes with the test fixtures.
+        if path.name != "main.rs"
     ]
     (samples / "SHA256SUMS").write_text("".join(lines))
 

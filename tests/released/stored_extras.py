@@ -37,6 +37,7 @@ CHANGING = {
     "address",
     "connected",
     "held_ms",
+    "last_heard_ms",
     "lease_left_ms",
     "left_ms",
     "recovered",

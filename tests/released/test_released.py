@@ -13,8 +13,8 @@ import stored_jobs
 import stored_locks
 import stored_partitions
 import stored_sync_mark
+from support.releases import BASELINE
 from versions import (
-    BASELINE,
     BUF,
     HERE,
     PRESENT,
@@ -39,6 +39,7 @@ RELEASES = [
     "0.10",
     "0.11",
     "0.12",
+    "0.13",
 ]
 RELEASES_AFTER_0_2 = RELEASES[1:]
 RELEASES_AFTER_0_3 = RELEASES[3:]

@@ -18,8 +18,6 @@ ROOT = HERE.parents[1]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 PRESENT = Path(binary("TICKETLOCK_BIN"))
 BUF = Path(sys.executable).with_name("buf")
-# Programs for this release have to keep working, and its servers run beside those of this tree.
-BASELINE = "0.12"
 # The folders with .proto files, by the names of their images among the samples.
 PROTO_MODULES = {"api": "proto", "refcount": "crates/content/proto"}
 

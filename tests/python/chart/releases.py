@@ -28,8 +28,8 @@ from chart.rendering import (
     example,
 )
 
-RELEASED_VERSION = "0.12.0"
-RELEASED_COMMIT = "d135e142"
+RELEASED_VERSION = "0.13.0"
+RELEASED_COMMIT = "cddaa949"
 WAIT = ("--wait", f"--timeout={TIMEOUT_SECONDS}s")
 WARNING = r"Warning|warnings\.go"
 POSTGRES: Tree = {
@@ -42,6 +42,7 @@ POSTGRES: Tree = {
     },
 }
 PAIR: Tree = {**POSTGRES, "replicas": 2}
+HEADLESS_PAIR: Tree = {**PAIR, "fixedAddresses": False}
 
 cluster: Cluster
 released_chart: Path
@@ -217,7 +218,7 @@ class Helm4Test(unittest.TestCase):
         self.execute("helm", "uninstall", "ticketlock", *WAIT)
         self.node.wait_for(lambda pods: not pods)
         self.assertEqual(self.specifications(), {})
-        self.deploy(with_tag({**values, "fixedAddresses": False}, "next"))
+        self.deploy(with_tag(values, "next"))
         installed = self.specifications()
         self.assertEqual(installed["StatefulSet"], upgraded["StatefulSet"])
         self.assertEqual(self.ids("pvc"), claims)
@@ -242,7 +243,7 @@ class Helm4Test(unittest.TestCase):
         self.check_mode({**SECURE, "replicas": 3, "database": database})
 
     def test_fixed_addresses_outlast_an_update_and_follow_the_replicas(self) -> None:
-        self.deploy(PAIR, released_chart)
+        self.deploy(HEADLESS_PAIR, released_chart)
         released = self.addresses()
         with self.node.keeps_ready(1):
             self.shell(example("--set fixedAddresses=true"))
@@ -289,6 +290,8 @@ class Helm4Test(unittest.TestCase):
         self.check_upgrades_keep_hostnames()
 
     def test_an_upgrade_does_not_switch_to_fixed_addresses(self) -> None:
+        # This leaves an installation without per-pod Services, whose values do not mention them.
+        self.deploy(HEADLESS_PAIR, released_chart)
         self.deploy(PAIR, released_chart)
         self.check_upgrades_keep_hostnames()
         self.assertEqual(self.addresses(), {"ticketlock": "None"})

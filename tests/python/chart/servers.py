@@ -18,10 +18,15 @@ import yaml
 from processes import BOUND_SECONDS, Child, binary, free_port
 from support.certificates import create_certificate
 from support.commands import run
-from support.containers import VARIABLES, address_warnings, enter_new_network
+from support.containers import VARIABLES, address_warnings
 from support.etcd import ETCDCTL, running_etcd
 from support.paths import ROOT
-from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
+from support.postgres import (
+    ENVIRONMENT,
+    create_postgres_data,
+    empty_postgres,
+    running_postgres,
+)
 from support.releases import baseline_tree
 
 from chart.rendering import CHART, IMAGE, SECURE, Release, Tree, create_files, example
@@ -399,25 +404,15 @@ class ServersTest(unittest.TestCase):
                 self.assertEqual(new.child.stop(), 0)
                 shutil.rmtree(new.root)
 
-    def test_an_upgrade_on_postgresql_without_tls_names_the_step(self) -> None:
-        """The database is not on loopback, so its URL now defaults to verify-full."""
-        enter_new_network()
-        run("ip", "address", "add", "192.0.2.1/32", "dev", "lo")
-        data = self.folder / "postgres"
-        create_postgres_data(data, "--username=locks")
-        (data / "pg_hba.conf").write_text("host all all all trust\n")
-        port = self.enterContext(running_postgres(data, "-h192.0.2.1"))
-        url = f"postgres://locks@192.0.2.1:{port}/postgres"
+    def test_an_upgrade_on_postgresql_keeps_the_locks(self) -> None:
+        url = self.enterContext(empty_postgres())
         values = {**SECURE, "database": {"url": url}}
 
         (old,) = self.install(values, baseline_tree())
         token = self.lock("demo")
         self.assertEqual(old.child.stop(), 0)
 
-        with Pod(Release(values), 0, self.folder).start() as refused:
-            refused.expect("sslmode=disable")
-
-        self.install({**SECURE, "database": {"url": f"{url}?sslmode=disable"}})
+        self.install(values)
         self.assertIn(token, self.command("show", "demo"))
 
     def check_two_servers(

@@ -1,17 +1,22 @@
-"""Upgrades a Debian package and an image of 0.12.0 without changing their setup. chart/servers.py does so for the Helm chart.
+"""Upgrades a Debian package and an image of the baseline release without changing their setup. Each server has to keep its locks.
 
-Each server has to keep its locks, or refuse to start with a message whose step restores them.
+chart/servers.py does so for the Helm chart.
 """
 
 import json
-import re
 import tempfile
 import unittest
 from pathlib import Path
 
 from processes import Child
 from support.commands import run
-from support.containers import DEFAULT_ARGUMENTS, Image, enter_new_network, instructions
+from support.containers import (
+    DEFAULT_ARGUMENTS,
+    INSECURE,
+    Image,
+    enter_new_network,
+    instructions,
+)
 from support.releases import baseline_tree
 
 from installation.hosts import PACKAGES, Account, HostsTest, shell, with_input
@@ -31,13 +36,13 @@ class PackageTest(HostsTest):
         tree = baseline_tree()
         shell(
             f"""dpkg-deb --raw-extract '{PACKAGES}'/ticketlock_*_amd64.deb old
-            install '{tree}/ticketlock' old/usr/bin; rm -f old/DEBIAN/preinst
+            install '{tree}/ticketlock' old/usr/bin
             cp '{tree}'/packaging/*.{{service,timer}} old/lib/systemd/system; cp '{tree}/packaging/ticketlock.toml' old/etc
-            install '{tree}'/packaging/{{postinst,prerm,postrm}} old/DEBIAN
+            install '{tree}'/packaging/{{preinst,postinst,prerm,postrm}} old/DEBIAN
             dpkg-deb --root-owner-group -Znone --build old {self.host.root}/root/old.deb""",
             folder=self.folder,
         )
-        self.host.run("dpkg --install old.deb")
+        self.host.run("dpkg --install old.deb; systemctl enable --now ticketlock")
 
     def lock(self) -> str:
         return self.host.run(f"ticketlock {LOCK} 2>/dev/null").strip()
@@ -85,21 +90,17 @@ class PackageTest(HostsTest):
                     self.check_runs_the_installed_program()
                     self.check_held(token)
 
-    def test_a_store_in_the_working_directory_is_not_left_behind(self) -> None:
-        """The upgrade fails with the server's message, which has the path that opens the store."""
-        for setting in "# no store", 'store = "file:relative"':
-            with self.subTest(setting):
-                self.host.run(f"""{DOWNGRADE}; echo '{setting}' >/etc/ticketlock.toml
-                    systemctl restart ticketlock""")
-                token = self.lock()
+    def test_a_rejected_configuration_fails_the_upgrade_until_it_is_fixed(self) -> None:
+        token = self.lock()
+        self.host.run("echo 'no-such-setting = 1' >>/etc/ticketlock.toml")
 
-                printed = self.root.fail(1, UPGRADE)
-                self.assertIn("dpkg --configure ticketlock", printed)
-                paths = re.findall(r"/var/lib/ticketlock/[\w-]+", printed)
-                self.assertTrue(paths, printed)
-                self.host.run(f"""echo 'store = "file:{paths[0]}"' >/etc/ticketlock.toml
-                    dpkg --configure ticketlock""")
-                self.check_held(token)
+        printed = self.root.fail(1, UPGRADE)
+        self.assertIn("no-such-setting", printed)
+        self.assertIn("dpkg --configure ticketlock", printed)
+
+        self.host.run("""sed -i /no-such-setting/d /etc/ticketlock.toml
+            dpkg --configure ticketlock""")
+        self.check_held(token)
 
 
 class ImageTest(unittest.TestCase):
@@ -120,15 +121,13 @@ class ImageTest(unittest.TestCase):
         self.assertIn(token, run(*client, "show", "jobs/held").stdout)
         run(*client, "lock", "jobs/held", "--no-wait", "--detach", status=75)
 
-    def test_the_default_command_names_the_variable_that_restores_it(self) -> None:
-        old = self.old.command("locks")
+    def test_the_default_command_keeps_its_locks(self) -> None:
+        old = self.old.command("locks", **INSECURE)
         server = self.serve(old, json.loads(*instructions("CMD", baseline_tree())))
         token = run(*old, *LOCK.split()).stdout.strip()
         self.assertEqual(server.stop(), 0)
 
-        refusal = run(*self.new.command("locks"), *DEFAULT_ARGUMENTS, status=78).stderr
-        step = dict(re.findall(r"\b(TICKETLOCK_\w+)=(\w+)", refusal))
-        new = self.new.command("locks", **step)
+        new = self.new.command("locks", **INSECURE)
         self.serve(new, DEFAULT_ARGUMENTS)
         self.check_held(new, token)
 

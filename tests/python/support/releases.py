@@ -5,7 +5,8 @@ from pathlib import Path
 from support.commands import run
 from support.paths import ROOT, TARGET
 
-BASELINE = "0.12"
+# Programs for this release have to keep working, and its servers run beside those of this tree.
+BASELINE = "0.13"
 
 
 def baseline_tree() -> Path:

@@ -1,4 +1,4 @@
-//! Goal: Rust programs that follow the documentation of version 0.12.0 still compile and work.
+//! Goal: Rust programs that follow the documentation of version 0.13.0 still compile and work.
 //!
 //! Unlike the other files of this folder, this one has no checksum and may change.
 
