@@ -4,8 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use std::{fmt, io};
 
+#[cfg(target_os = "linux")]
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::store::BoxFuture;
 
@@ -30,7 +32,7 @@ pub trait Listen: Send + 'static {
             .is_ok_and(|address| address.ip().to_canonical().is_loopback())
     }
 
-    /// Makes new connections fail once data that they sent has gone unacknowledged for `timeout`, where the transport
+    /// Makes each connection that is accepted from now on fail once data that they sent has gone unacknowledged for `timeout`, where the transport
     /// supports that.
     fn set_ack_timeout(&self, _timeout: Duration) -> io::Result<()> {
         Ok(())
@@ -40,9 +42,7 @@ pub trait Listen: Send + 'static {
 impl Listen for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
-            let (stream, address) = TcpListener::accept(self).await?;
-            // Disable Nagle's algorithm, which would delay small frames such as grants.
-            stream.set_nodelay(true)?;
+            let (stream, address) = accept_tcp(self).await?;
             Ok((Box::new(stream) as _, Peer::Address(address)))
         })
     }
@@ -53,13 +53,22 @@ impl Listen for TcpListener {
 
     #[cfg(target_os = "linux")]
     fn set_ack_timeout(&self, timeout: Duration) -> io::Result<()> {
-        // Accepted sockets inherit the option, which the kernel reads as a signed number.
+        // The kernel reads the option as a signed number.
         let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-        Ok(rustix::net::sockopt::set_tcp_user_timeout(
-            self,
-            millis.cast_unsigned(),
-        )?)
+        Ok(sockopt::set_tcp_user_timeout(self, millis.cast_unsigned())?)
     }
+}
+
+async fn accept_tcp(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    let (stream, address) = listener.accept().await?;
+    // Disable Nagle's algorithm, which would delay small frames such as grants.
+    stream.set_nodelay(true)?;
+    // A connection that arrived before `set_ack_timeout` has not inherited the option. That call reports the errors.
+    #[cfg(target_os = "linux")]
+    if let Ok(millis) = sockopt::tcp_user_timeout(listener) {
+        let _ = sockopt::set_tcp_user_timeout(&stream, millis);
+    }
+    Ok((stream, address))
 }
 
 /// Accepts the connections of several listeners.
@@ -111,5 +120,21 @@ impl fmt::Display for Peer {
             Self::User(user) => write!(f, "user {user}"),
             Self::Unknown => f.write_str("unknown"),
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_from_before_the_startup_gets_the_ack_timeout() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        let _client = TcpStream::connect(address).await.expect("the kernel queues it");
+        listener.set_ack_timeout(Duration::from_secs(15)).expect("supported");
+
+        let (stream, _) = accept_tcp(&listener).await.expect("accepted");
+        assert_eq!(sockopt::tcp_user_timeout(&stream), Ok(15_000));
     }
 }
