@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::job::Run;
-use ticketlock_core::output::{Effect, Event, KeyEventKind};
+use ticketlock_core::output::{Effect, Event};
 use ticketlock_core::types::RefusedReason;
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
@@ -64,9 +64,6 @@ impl Shard {
                 }
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
-                    if matches!(key_event.kind, KeyEventKind::Granted { .. }) {
-                        self.context.note_client();
-                    }
                     self.context.observer.key_changed(self.number, key_event, arrived);
                     if let Some(finished) = &key_event.finished {
                         self.observe_run(&finished.run);

@@ -134,8 +134,17 @@ fn search_request() -> Request<v1::GetServerInfoRequest> {
 
 /// Opens a session that sends nothing after its `Hello`.
 async fn open_session(client: &mut LockClient) -> Result<Streaming<v1::SessionResponse>, Status> {
+    open_session_with(client, Vec::new()).await
+}
+
+/// Opens a session that sends nothing after its `Hello` and `calls`.
+async fn open_session_with(
+    client: &mut LockClient,
+    calls: Vec<v1::SessionCall>,
+) -> Result<Streaming<v1::SessionResponse>, Status> {
     let hello = v1::SessionRequest {
         number: 1,
+        calls,
         hello: Some(v1::Hello {
             owner: "owner".into(),
             ..Default::default()

@@ -9,7 +9,7 @@ use ticketlock::internals::store::journal::EntryHeader;
 use ticketlock_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Node, open_session, search_request, timed, try_request};
+use super::{Node, open_session, open_session_with, search_request, timed, try_request};
 use crate::journal::TestJournal;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -118,6 +118,32 @@ async fn a_session_that_is_cut_off_does_not_delay_the_takeover() {
     let _session = open_session(&mut active.client().await).await.expect("open");
     active.is_cut_off.send_replace(true);
     check_seconds(keep_asking(&standby).await, 12);
+}
+
+/// When a lease expires, the server grants the lock to the session's next request, whether or not that client is there.
+#[tokio::test(start_paused = true)]
+async fn grants_to_a_session_that_is_cut_off_do_not_delay_the_takeover() {
+    let (_, active, standby) = start_pair(ServerConfig::default()).await;
+    let call = |id: u8| v1::SessionCall {
+        id: id.into(),
+        call: Some(v1::session_call::Call::Lock(v1::LockRequest {
+            key: "k".into(),
+            request_id: vec![id; 16].into(),
+            ttl: Some((SECOND * 10).try_into().expect("a duration")),
+            ..Default::default()
+        })),
+    };
+    let calls = (1..=3).map(call).collect();
+    let _session = open_session_with(&mut active.client().await, calls)
+        .await
+        .expect("open");
+    sleep(SECOND / 10).await;
+    let view = active.service.read_key("k", 10, None).await.expect("active");
+    assert_eq!(view.waiters.len(), 2);
+
+    active.is_cut_off.send_replace(true);
+    let took = keep_asking(&standby).await.expect("the standby takes over");
+    assert!(took < SECOND * 13, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
