@@ -75,6 +75,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has lost its standby"
           description: "Failover is not possible if the active server fails. Run `ticketlock health` to see each server's role."
+      - alert: TicketlockStandbyNotReady
+        expr: max by (job, standby) (ticketlock_standby_ready) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Standby {{ $labels.standby }} is missing or not ready"
+          description: >-
+            A failover to it would be slow or impossible. Run `ticketlock health` to see its state, and
+            `ticketlock forget-server` if you have retired it.
       - alert: TicketlockStandbyCannotTakeOver
         expr: max by (job, instance) (ticketlock_warning{kind="cannot_take_over"}) == 1
         for: 2m

@@ -323,6 +323,22 @@ tests:
         eval_time: 70m
         exp_samples:
           - {labels: '{job="took-over"}', value: 1}
+  - name: a known standby raises an alert if it stays missing or not ready, but not while it restarts or is unknown
+    interval: 1m
+    input_series:
+      - series: 'ticketlock_standby_ready{job="pair", instance="a", standby="missing:8476"}'
+        values: "1x4 0x15 stale"
+      - series: 'ticketlock_standby_ready{job="pair", instance="a", standby="restarted:8476"}'
+        values: "1x10 0x3 1x15"
+      - series: 'ticketlock_standby_ready{job="pair", instance="a", standby="unknown:8476"}'
+        values: "1x4 stale"
+    promql_expr_test:
+      - expr: count by (standby) (ALERTS{alertname="TicketlockStandbyNotReady", alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{standby="missing:8476"}', value: 1}
+      - expr: ALERTS{alertname="TicketlockStandbyNotReady"}
+        eval_time: 25m
   - name: a partition disappears, while another installation has one with the same name
     interval: 15s
     input_series:

@@ -1,8 +1,9 @@
 //! The HTTP server: `/metrics` for Prometheus, `/healthz` and `/readyz` for orchestrators such as Kubernetes.
 //!
-//! `/healthz` always succeeds while the process responds. `/readyz` succeeds if all shards respond, and otherwise
-//! returns the reasons. Other requests are redirected to the port for clients, which has the HTTP API. The server has
-//! its own thread, so it responds even if the clients of the API keep all others busy.
+//! `/healthz` always succeeds while the process responds, and `/healthz?loaded` once the server has loaded its store.
+//! `/readyz` succeeds if all shards respond, and otherwise returns the reasons. Other requests are redirected to the port
+//! for clients, which has the HTTP API. The server has its own thread, so it responds even if the clients of the API keep
+//! all others busy.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Redirect};
@@ -85,7 +86,7 @@ impl HttpServer {
         let clock = state.clock;
         let router = Router::new()
             .route("/metrics", get(metrics))
-            .route("/healthz", get(|| async { "ok\n" }))
+            .route("/healthz", get(liveness))
             .route("/readyz", get(readiness))
             .fallback(move |request| async move { redirect(&request, has_tls, api_port) })
             .with_state(state);
@@ -177,6 +178,15 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
         text: text.clone(),
     });
     (headers, text)
+}
+
+/// With the query `loaded`, fails until the server has caught up as a standby or become active, and never again.
+async fn liveness(State(state): State<HttpState>, RawQuery(query): RawQuery) -> (StatusCode, &'static str) {
+    if query.as_deref() == Some("loaded") && !state.service.has_loaded() {
+        (StatusCode::SERVICE_UNAVAILABLE, "loading\n")
+    } else {
+        (StatusCode::OK, "ok\n")
+    }
 }
 
 /// Returns `ready`, or the reasons why the server is not ready, one per line. Then come the partition if there is one,

@@ -145,6 +145,7 @@ pub use types::freeze::{Freeze, FreezeScope, Promotion};
 pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary, MonitoredJob};
 pub use types::key_state::{Availability, Holder, LockInfo, Queued, WaitReason, Waiter};
 pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
+pub use types::servers::{ServerState, ServerStatus};
 pub use types::watch_events::*;
 pub use types::*;
 pub use work::error::{Interruption, RunError, SplitErrors};

@@ -1471,6 +1471,34 @@ pub struct GetServerInfoResponse {
     /// Always true: the server can reserve individual permits with `HoldRequest.permits`.
     #[prost(bool, tag = "16")]
     pub knows_reservations: bool,
+    /// The servers of a PostgreSQL or etcd store or partition, starting with this one. Empty for other stores. A remote
+    /// caller without an access token only gets this server, if the server has an access file.
+    #[prost(message, repeated, tag = "17")]
+    pub servers: ::prost::alloc::vec::Vec<ServerStatus>,
+    /// True if `servers` has every server that publishes its status. False if this server cannot use the status records
+    /// in its database, or the caller may not see them.
+    #[prost(bool, tag = "18")]
+    pub knows_servers: bool,
+}
+/// One server of a shared store. The status is advisory: no failover depends on it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerStatus {
+    /// The server's `advertise` address. Servers behind one proxy can have the same one.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The server's hostname and listening port, as `HOST:PORT`.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// The server version.
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    /// What the server is doing.
+    #[prost(enumeration = "ServerState", tag = "4")]
+    pub state: i32,
+    /// An upper bound on the age of the server's latest report. A running server reports every 2 s. Unset if the
+    /// responding server has not seen a report arrive since it started.
+    #[prost(message, optional, tag = "5")]
+    pub report_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// A server condition that delays clients or could cause an outage.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2165,6 +2193,55 @@ impl JobState {
             "JOB_STATE_SUCCEEDED" => Some(Self::Succeeded),
             "JOB_STATE_SKIPPED" => Some(Self::Skipped),
             "JOB_STATE_MISSED" => Some(Self::Missed),
+            _ => None,
+        }
+    }
+}
+/// What a server of a shared store is doing. Later releases can add states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ServerState {
+    /// The state is unknown, for example in the first seconds after the responding server has started or taken over.
+    Unspecified = 0,
+    /// The server serves requests.
+    Active = 1,
+    /// A standby that can take over now.
+    Standby = 2,
+    /// A standby that must finish reading the store before it can serve requests.
+    Loading = 3,
+    /// A standby that cannot read or write the store.
+    NotReady = 4,
+    /// The server was shut down.
+    Stopped = 5,
+    /// The server has not reported for 7 s. It has crashed, hangs, or cannot reach the database.
+    Missing = 6,
+}
+impl ServerState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SERVER_STATE_UNSPECIFIED",
+            Self::Active => "SERVER_STATE_ACTIVE",
+            Self::Standby => "SERVER_STATE_STANDBY",
+            Self::Loading => "SERVER_STATE_LOADING",
+            Self::NotReady => "SERVER_STATE_NOT_READY",
+            Self::Stopped => "SERVER_STATE_STOPPED",
+            Self::Missing => "SERVER_STATE_MISSING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SERVER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SERVER_STATE_ACTIVE" => Some(Self::Active),
+            "SERVER_STATE_STANDBY" => Some(Self::Standby),
+            "SERVER_STATE_LOADING" => Some(Self::Loading),
+            "SERVER_STATE_NOT_READY" => Some(Self::NotReady),
+            "SERVER_STATE_STOPPED" => Some(Self::Stopped),
+            "SERVER_STATE_MISSING" => Some(Self::Missing),
             _ => None,
         }
     }
@@ -5283,6 +5360,23 @@ pub struct EndPauseResponse {
     #[prost(message, optional, tag = "1")]
     pub pause_left: ::core::option::Option<::prost_types::Duration>,
 }
+/// Removes the status record of a server that is STOPPED or MISSING.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetServerRequest {
+    /// The server's `host` or `address`, as in `ServerStatus`, 1 to 256 bytes. Required.
+    #[prost(string, tag = "1")]
+    pub server: ::prost::alloc::string::String,
+    /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to a ForgetServer call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetServerResponse {
+    /// The hosts of the removed servers. Empty, with nothing changed, if no stopped or missing server matches.
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Requests the server's status and the caller's permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetServerSummaryRequest {}
@@ -6702,6 +6796,32 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ControlService", "EndPause"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes a retired server from `GetServerInfoResponse.servers`, which would otherwise list it for a day. Safe to
+        /// retry. Requires the `revoke` permission for all keys.
+        pub async fn forget_server(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetServerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/ForgetServer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "ForgetServer"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6810,6 +6930,15 @@ pub mod control_service_server {
             request: tonic::Request<super::EndPauseRequest>,
         ) -> std::result::Result<
             tonic::Response<super::EndPauseResponse>,
+            tonic::Status,
+        >;
+        /// Removes a retired server from `GetServerInfoResponse.servers`, which would otherwise list it for a day. Safe to
+        /// retry. Requires the `revoke` permission for all keys.
+        async fn forget_server(
+            &self,
+            request: tonic::Request<super::ForgetServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetServerResponse>,
             tonic::Status,
         >;
     }
@@ -7374,6 +7503,51 @@ pub mod control_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EndPauseSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/ForgetServer" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetServerSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ForgetServerRequest>
+                    for ForgetServerSvc<T> {
+                        type Response = super::ForgetServerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetServerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::forget_server(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetServerSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

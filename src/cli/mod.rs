@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 use ticketlock_client::{ConnectFailure, Error};
 
-use act::{by_number, drain, end_pause, forget, freeze, hold, pool, queue};
+use act::{by_number, drain, end_pause, forget, forget_server, freeze, hold, pool, queue};
 use args::Command;
 use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
@@ -143,6 +143,7 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::Promote(promote) => queue::promote(promote).await,
         Command::Forget(args) => forget::run(args).await,
         Command::EndPause(args) => end_pause::run(args).await,
+        Command::ForgetServer(args) => forget_server::run(args).await,
         Command::Freeze(args) => freeze::freeze(args).await,
         Command::Thaw(thaw) => freeze::thaw(thaw).await,
         Command::Freezes(list) => freeze::list(list).await,

@@ -3,6 +3,7 @@
 pub mod commands;
 pub mod jobs;
 pub mod json;
+pub mod servers;
 pub mod status_line;
 pub mod words;
 

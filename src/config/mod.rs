@@ -56,6 +56,8 @@ pub struct ServerConfig {
     /// The address of the web page, to which the dashboard links. A loopback server without TLS or an access file
     /// accepts its hostname in `Host`. Default: none.
     pub page_url: Option<String>,
+    /// This process's hostname and port, which tell it apart from the other servers of a shared store. Default: empty.
+    pub host: String,
     /// The prefixes of keys that get their own metrics of grants, waits and holds. Default: none.
     pub monitored_prefixes: Vec<String>,
     /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
@@ -123,6 +125,7 @@ impl Default for ServerConfig {
             core: ticketlock_core::Config::default(),
             name: String::new(),
             page_url: None,
+            host: String::new(),
             monitored_prefixes: Vec::new(),
             runs: RunLimits::default(),
             permanent_prefixes: Vec::new(),

@@ -97,6 +97,7 @@ const ROUTES: &[Route] = &[
     Route::post("/v1/promote", "Promote"),
     Route::post("/v1/forget", "Forget"),
     Route::post("/v1/end-pause", "EndPause"),
+    Route::post("/v1/forget-server", "ForgetServer"),
 ];
 
 impl Route {

@@ -15,6 +15,7 @@
 //! | health warnings | `warnings` |
 //! | graceful shutdown | `shutdown` |
 //! | standby mode | `standby` |
+//! | the status of all servers of a store | `servers` |
 //!
 //! Shared state lives in `context/`. Mutexes and channels come from [`crate::sync`]. Dependencies point one way, from
 //! `streams` to `shard` to `context`.
@@ -33,6 +34,7 @@ mod partition;
 mod pause;
 pub(crate) mod prefix_set;
 mod revokes;
+mod servers;
 mod shard;
 mod shutdown;
 mod standby;
@@ -146,6 +148,9 @@ impl Service {
         }
         if let Some(failover) = &context.failover {
             context.spawn(service.clone().follow_takeovers(failover.watch_takeover_near()));
+        }
+        if let Some(roster) = &context.store.info().roster {
+            context.spawn(service.clone().follow_roster(Arc::clone(roster)));
         }
         if context.store.info().partition().is_some() {
             context.spawn(service.clone().follow_definitions());

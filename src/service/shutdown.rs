@@ -9,6 +9,7 @@ use super::shard::{Shards, StreamItem};
 use super::streams::Sessions;
 use crate::status::ApiError;
 use crate::store::Successor;
+use crate::store::roster::ServerState;
 use crate::sync::{Ordering, watch};
 
 /// One tenth of the shutdown timeout is reserved for the last commits and for closing the shards and the store.
@@ -16,6 +17,8 @@ const RESERVED_TIME_DIVISOR: u32 = 10;
 /// How long in-flight calls get to finish if the store is persistent. Clients do not need time to unlock in that case,
 /// because the next server recovers their locks.
 const PERSISTENT_STREAMS_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a server tries to tell the others that it has stopped.
+const STOP_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long after its request a drain waits for another server to take over.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// That wait takes at most a third of the shutdown timeout, because the server closes the caller's connection after half
@@ -61,6 +64,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     };
     context.clock.run_until(end, committed).await;
     close_shards(shards, end).await;
+    report_stop(shards, end).await;
     context.closed.send_replace(true);
 }
 
@@ -108,5 +112,17 @@ async fn close_shards(shards: &Shards, end: Time) {
     let is_closed = context.clock.run_until(end, context.store.close()).await;
     if !is_closed {
         tracing::warn!("timed out closing the store during shutdown");
+    }
+}
+
+/// Tells the other servers that this one has stopped. If that fails, they find it missing a few seconds later.
+async fn report_stop(shards: &Shards, end: Time) {
+    let context = &shards.context;
+    if let Some(roster) = &context.store.info().roster
+        && roster.is_known()
+    {
+        let report = async { drop(roster.publish(&context.config.host, ServerState::Stopped).await) };
+        let deadline = end.min(context.clock.now().after(STOP_REPORT_TIMEOUT));
+        context.clock.run_until(deadline, report).await;
     }
 }

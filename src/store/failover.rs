@@ -25,6 +25,8 @@ pub struct Failover {
     pub(super) successor: watch::Sender<Successor>,
     /// The number of [`OpenStream`]s.
     open_streams: AtomicUsize,
+    /// The number of [`OpeningShard`]s.
+    opening_shards: AtomicUsize,
     /// The [`Time`] at which this server last served a client, or became active.
     served_at: AtomicU64,
     /// The first and last time in the latest series of calls that this server rejected as a standby.
@@ -47,6 +49,9 @@ pub(crate) enum Successor {
 /// Counts as a client of this server until it is dropped, however long it stays silent.
 pub(crate) struct OpenStream(Arc<Failover>);
 
+/// Makes the journal writer append heartbeats without being asked, until this is dropped.
+pub(crate) struct OpeningShard<'a>(&'a Failover);
+
 impl Failover {
     pub(super) fn new(clock: Clock) -> Self {
         Self {
@@ -54,6 +59,7 @@ impl Failover {
             is_takeover_near: watch::Sender::new(false),
             successor: watch::Sender::new(Successor::Unknown),
             open_streams: AtomicUsize::new(0),
+            opening_shards: AtomicUsize::new(0),
             served_at: AtomicU64::new(clock.now().0),
             rejections: Mutex::default(),
         }
@@ -83,6 +89,16 @@ impl Failover {
     pub(crate) fn open_stream(self: &Arc<Self>) -> OpenStream {
         self.open_streams.fetch_add(1, Ordering::SeqCst);
         OpenStream(Arc::clone(self))
+    }
+
+    /// The writer only notices the result with its next request.
+    pub(crate) fn open_shard(&self) -> OpeningShard<'_> {
+        self.opening_shards.fetch_add(1, Ordering::SeqCst);
+        OpeningShard(self)
+    }
+
+    pub(super) fn is_opening_shards(&self) -> bool {
+        self.opening_shards.load(Ordering::SeqCst) > 0
     }
 
     /// Returns how long this server has had no client.
@@ -116,5 +132,11 @@ impl Failover {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         self.0.open_streams.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Drop for OpeningShard<'_> {
+    fn drop(&mut self) {
+        self.0.opening_shards.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -54,6 +54,7 @@ impl MemoryStore {
             lost_lease_max: None,
             role: None,
             failover: None,
+            roster: None,
             partition: None,
             settings: Arc::default(),
         };

@@ -14,6 +14,7 @@ mod logins;
 pub(crate) mod maintenance;
 pub mod memory;
 pub mod postgres;
+pub(crate) mod roster;
 mod settings;
 mod shard_records;
 mod sizes;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use crate::sync::watch;
 use journal::Partition;
+use roster::Roster;
 use settings::StoredSettings;
 
 pub use credentials::SharedCredentials;
@@ -120,6 +122,8 @@ pub struct StoreInfo {
     pub role: Option<watch::Receiver<Role>>,
     /// Set if the store is shared between servers.
     pub failover: Option<Arc<Failover>>,
+    /// Set if the store is in a database, which also has the status of its servers.
+    pub roster: Option<Arc<Roster>>,
     /// Set if this server owns only part of the keyspace.
     pub partition: Option<Arc<Partition>>,
     pub settings: Arc<StoredSettings>,

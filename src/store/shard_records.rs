@@ -106,6 +106,10 @@ impl<Tag: Default> ShardRecords<Tag> {
             .count()
     }
 
+    pub(super) fn record_count(&self) -> usize {
+        self.tickets.len() + self.ends.len() + self.outcomes.len() + self.delays.len() + self.numbered.len()
+    }
+
     pub(super) fn mark(&self) -> u64 {
         self.mark.record
     }

@@ -38,6 +38,10 @@ pub struct StoreStatus {
     pub(crate) slow_write: Option<Duration>,
     /// Why this standby would be unable to write to its database after a takeover.
     pub(crate) write_obstacle: Option<String>,
+    /// True if this standby has read all but the latest entries of the journal.
+    pub(crate) is_caught_up: bool,
+    /// True once this server has caught up with a shared journal, or has been active on it.
+    pub(crate) has_loaded: bool,
     /// True if this server took over a shared store from a server with a different address.
     pub(crate) is_take_over: bool,
     /// Set while no server can be active, because the shared database rejects every write for lack of space.

@@ -31,6 +31,7 @@ use crate::config::ServerConfig;
 use crate::service::warnings::WarningKind;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason};
+use crate::store::roster::ServerState;
 use crate::sync::{AtomicU64, DashMap, Mutex, Ordering};
 use activity::{Activity, Counts};
 use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
@@ -390,6 +391,15 @@ impl Telemetry {
             recorder.gauge(&names::CERTIFICATE_EXPIRY, &[]).set(expiry as f64);
         }
 
+        if service.active_for().is_some() {
+            let standbys = service.other_servers().into_iter();
+            for standby in standbys.filter(|standby| standby.state != ServerState::Unknown) {
+                let is_ready = standby.state == ServerState::Standby;
+                recorder
+                    .gauge(&names::STANDBY_READY, &[&standby.host])
+                    .set(f64::from(is_ready));
+            }
+        }
         if let Some(url) = &service.config().page_url
             && service.active_for().is_some()
         {

@@ -184,6 +184,9 @@ metrics! {
         "Unix time of the earliest expiry among the certificates in tls-cert. Absent without TLS.";
     ACTIVE = Gauge, "ticketlock_active", [],
         "1 if this server is active, 0 if it is a standby. Always 1 if the store is not shared.";
+    STANDBY_READY = Gauge, "ticketlock_standby_ready", ["standby"],
+        "1 if the standby with this hostname and port can take over now, 0 if it is loading, not ready, stopped or \
+         missing. Only the active server reports it. Absent while the standby's state is unknown.";
     TAKEOVERS = Counter, "ticketlock_takeovers_total", [],
         "Number of times this server became the active server for a shared store.";
     ACCEPTS_NEW_LOCKS = Gauge, "ticketlock_accepts_new_locks", [],

@@ -28,6 +28,12 @@ fn start_active(store: &str) -> ServerProcess {
     server
 }
 
+fn wait_for_standby(active: &ServerProcess) {
+    wait_until("a standby is ready", || {
+        String::from_utf8_lossy(&active.run(&["health"]).stdout).contains("\nSTANDBY ")
+    });
+}
+
 fn json_of(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
@@ -39,6 +45,7 @@ fn stderr_of(output: &Output) -> String {
 fn check_switchover(store: &str) {
     let first = start_active(store);
     let second = start(store);
+    wait_for_standby(&first);
     let output = first.run(&["drain", "--switchover", "-o", "json"]);
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     let expected = json!({ "locks_kept": true, "taken_over": true, "active_server": second.endpoint });
@@ -52,8 +59,7 @@ fn check_switchover(store: &str) {
         "{output:?}"
     );
 
-    let output = third.run(&["drain", "--switchover", "-o", "json"]);
-    assert_eq!(exit_code(&output), 69, "{output:?}");
+    let output = third.run(&["drain", "-o", "json"]);
     assert!(stderr_of(&output).contains(NO_TAKEOVER), "{output:?}");
     let expected = json!({ "locks_kept": true, "taken_over": false, "active_server": null });
     assert_eq!(json_of(&output), expected);
@@ -99,6 +105,7 @@ fn servers_behind_one_advertised_address_are_told_apart() {
     let active = ServerProcess::spawn(&mut serve_command(&options));
     wait_until_served(&active);
     let _standby = ServerProcess::spawn(&mut serve_command(&options));
+    wait_for_standby(&active);
     let output = active.run(&["drain", "--switchover"]);
     assert!(output.status.success(), "{output:?}");
 }

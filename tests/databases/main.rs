@@ -8,6 +8,8 @@ mod etcd;
 mod followers;
 mod partitions;
 mod postgres;
+mod servers;
+mod slow_links;
 mod standby;
 mod unknown_outcomes;
 mod unreachable;

@@ -3,7 +3,9 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 mod commit_delay;
+mod conflicts;
 mod failover;
+mod loading;
 mod rollbacks;
 mod warm_standby;
 
@@ -40,15 +42,20 @@ enum AppendFault {
 }
 
 /// The result of a read of entries.
+#[derive(Clone, Copy)]
 enum ReadFault {
     None,
     Failed,
     Hanging,
+    /// The read reaches a primary that has been replaced, but is still running.
+    FormerPrimary,
 }
 
 #[derive(Default)]
 struct JournalState {
     entries: Vec<(EntryId, Vec<u8>)>,
+    /// The entries that [`ReadFault::FormerPrimary`] reads.
+    former_entries: Vec<(EntryId, Vec<u8>)>,
     /// All attempts to append an entry.
     attempts: Vec<Vec<u8>>,
     faults: VecDeque<AppendFault>,
@@ -104,6 +111,31 @@ impl TestJournal {
 
     fn fail_next(&self, fault: AppendFault) {
         self.state().faults.push_back(fault);
+    }
+
+    /// Returns the entries from number `from` on, as one read sees them.
+    async fn snapshot_from(&self, from: u64) -> Result<Vec<(EntryId, Vec<u8>)>, DriverError> {
+        self.state().reads.push(from);
+        let fault = self.state().read_faults.pop_front();
+        match fault {
+            Some(ReadFault::Failed) => return Err(DriverError::Unknown("the connection was lost".to_owned())),
+            Some(ReadFault::Hanging) => std::future::pending().await,
+            Some(ReadFault::None | ReadFault::FormerPrimary) | None => {}
+        }
+        let read_time = self.state().read_time;
+        sleep(read_time).await;
+
+        let state = self.state();
+        let entries = match fault {
+            Some(ReadFault::FormerPrimary) => &state.former_entries,
+            _ => &state.entries,
+        };
+        Ok(entries.iter().filter(|(id, _)| id.number >= from).cloned().collect())
+    }
+
+    fn page_of(&self, entries: &[(EntryId, Vec<u8>)]) -> Vec<Vec<u8>> {
+        let page = entries.iter().take(self.state().page_entries.unwrap_or(usize::MAX));
+        page.map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Starts a server. `seed` determines its ids.
@@ -172,19 +204,15 @@ impl JournalDriver for TestJournal {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        self.state().reads.push(from);
-        let fault = self.state().read_faults.pop_front();
-        match fault {
-            Some(ReadFault::Failed) => return Err(DriverError::Unknown("the connection was lost".to_owned())),
-            Some(ReadFault::Hanging) => std::future::pending().await,
-            Some(ReadFault::None) | None => {}
-        }
-        let read_time = self.state().read_time;
-        sleep(read_time).await;
-        let state = self.state();
-        let entries = state.entries.iter().filter(|(id, _)| id.number >= from);
-        let page = entries.take(state.page_entries.unwrap_or(usize::MAX));
-        Ok(page.map(|(_, entry)| entry.clone()).collect())
+        let entries = self.snapshot_from(from).await?;
+        Ok(self.page_of(&entries))
+    }
+
+    async fn read_after(&self, last: EntryId) -> Result<Vec<Vec<u8>>, DriverError> {
+        Ok(match self.snapshot_from(last.number).await?.split_first() {
+            Some(((id, _), later)) if *id == last => self.page_of(later),
+            _ => Vec::new(),
+        })
     }
 
     async fn trim(&self, low: u64, _because: EntryId) {

@@ -90,6 +90,7 @@ const HOLD: &str = "/ticketlock.v1.OperatorService/Hold";
 const EXTEND_HOLD: &str = "/ticketlock.v1.OperatorService/ExtendHold";
 const RELEASE_HOLD: &str = "/ticketlock.v1.OperatorService/ReleaseHold";
 const END_PAUSE: &str = "/ticketlock.v1.ControlService/EndPause";
+const FORGET_SERVER: &str = "/ticketlock.v1.ControlService/ForgetServer";
 
 impl ClientState {
     /// Sends an operator RPC without retries, so that it takes effect at most once.
@@ -139,6 +140,23 @@ impl Client {
         let ended = self.run(move |inner| async move { inner.operate(END_PAUSE, request).await });
         let answer: v1::EndPauseResponse = ended.await?;
         Ok(answer.pause_left.and_then(|left| left.try_into().ok()))
+    }
+
+    /// Removes the stopped or missing servers with this host or address from [`ServerInfo::servers`], and returns their
+    /// hosts.
+    ///
+    /// [`ServerInfo::servers`]: crate::ServerInfo::servers
+    ///
+    /// # Errors
+    /// Fails if the client lacks permission to revoke locks on all keys, or the server does not respond.
+    pub async fn forget_server(&self, server: &str, by: &str) -> Result<Vec<String>, Error> {
+        let request = v1::ForgetServerRequest {
+            server: server.to_owned(),
+            by: by.to_owned(),
+        };
+        let forgotten = self.run(move |inner| async move { inner.operate(FORGET_SERVER, request).await });
+        let answer: v1::ForgetServerResponse = forgotten.await?;
+        Ok(answer.hosts)
     }
 
     /// Removes a request from the queue and returns its owner name, or `None` if `ticket` is not waiting for `key`. The

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use ticketlock_proto::v1;
 
 use crate::error::Error;
+use crate::types::servers::{ServerState, ServerStatus};
 use crate::types::{
     ForceUnlockResult, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, PartitionScope, RenewResult, SameOwner,
     ServerInfo, ServerWarning, TokenCheck, UnlockResult,
@@ -220,5 +221,26 @@ pub(crate) fn server_info(wire: v1::GetServerInfoResponse) -> ServerInfo {
         paused_for: wire.paused_for.map(duration),
         warnings: wire.warnings.into_iter().map(warning).collect(),
         limits: wire.limits.into_iter().collect(),
+        servers: wire.servers.into_iter().map(server_status).collect(),
+        knows_servers: wire.knows_servers,
+    }
+}
+
+fn server_status(wire: v1::ServerStatus) -> ServerStatus {
+    let state = match wire.state() {
+        v1::ServerState::Active => ServerState::Active,
+        v1::ServerState::Standby => ServerState::Standby,
+        v1::ServerState::Loading => ServerState::Loading,
+        v1::ServerState::NotReady => ServerState::NotReady,
+        v1::ServerState::Stopped => ServerState::Stopped,
+        v1::ServerState::Missing => ServerState::Missing,
+        v1::ServerState::Unspecified => ServerState::Unknown,
+    };
+    ServerStatus {
+        address: wire.address,
+        host: wire.host,
+        version: wire.version,
+        state,
+        report_age: wire.report_age.map(duration),
     }
 }

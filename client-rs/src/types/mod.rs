@@ -7,6 +7,7 @@ pub(crate) mod freeze;
 pub(crate) mod job_record;
 pub(crate) mod key_state;
 pub(crate) mod refusal;
+pub(crate) mod servers;
 pub(crate) mod watch_events;
 
 use std::collections::BTreeMap;
@@ -375,6 +376,11 @@ pub struct ServerInfo {
     pub warnings: Vec<ServerWarning>,
     /// The limits by name. Durations are in milliseconds, sizes in bytes.
     pub limits: BTreeMap<String, u64>,
+    /// The servers of a PostgreSQL or etcd store, starting with this one. Empty for other stores.
+    pub servers: Vec<servers::ServerStatus>,
+    /// True if `servers` has every server that publishes its status. False if the server cannot use the status records
+    /// in its database, or the client may not see them.
+    pub knows_servers: bool,
 }
 
 /// Tells you which keys a result covers when the keyspace is split into partitions on different servers. A list or

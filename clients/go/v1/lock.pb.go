@@ -872,6 +872,67 @@ func (JobState) EnumDescriptor() ([]byte, []int) {
 	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
+type ServerState int32
+
+const (
+	ServerState_SERVER_STATE_UNSPECIFIED ServerState = 0
+	ServerState_SERVER_STATE_ACTIVE      ServerState = 1
+	ServerState_SERVER_STATE_STANDBY     ServerState = 2
+	ServerState_SERVER_STATE_LOADING     ServerState = 3
+	ServerState_SERVER_STATE_NOT_READY   ServerState = 4
+	ServerState_SERVER_STATE_STOPPED     ServerState = 5
+	ServerState_SERVER_STATE_MISSING     ServerState = 6
+)
+
+// Enum value maps for ServerState.
+var (
+	ServerState_name = map[int32]string{
+		0: "SERVER_STATE_UNSPECIFIED",
+		1: "SERVER_STATE_ACTIVE",
+		2: "SERVER_STATE_STANDBY",
+		3: "SERVER_STATE_LOADING",
+		4: "SERVER_STATE_NOT_READY",
+		5: "SERVER_STATE_STOPPED",
+		6: "SERVER_STATE_MISSING",
+	}
+	ServerState_value = map[string]int32{
+		"SERVER_STATE_UNSPECIFIED": 0,
+		"SERVER_STATE_ACTIVE":      1,
+		"SERVER_STATE_STANDBY":     2,
+		"SERVER_STATE_LOADING":     3,
+		"SERVER_STATE_NOT_READY":   4,
+		"SERVER_STATE_STOPPED":     5,
+		"SERVER_STATE_MISSING":     6,
+	}
+)
+
+func (x ServerState) Enum() *ServerState {
+	p := new(ServerState)
+	*p = x
+	return p
+}
+
+func (x ServerState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ServerState) Descriptor() protoreflect.EnumDescriptor {
+	return file_ticketlock_v1_lock_proto_enumTypes[15].Descriptor()
+}
+
+func (ServerState) Type() protoreflect.EnumType {
+	return &file_ticketlock_v1_lock_proto_enumTypes[15]
+}
+
+func (x ServerState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ServerState.Descriptor instead.
+func (ServerState) EnumDescriptor() ([]byte, []int) {
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{15}
+}
+
 type LockRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Key            string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -5494,6 +5555,8 @@ type GetServerInfoResponse struct {
 	PausedFor         *durationpb.Duration   `protobuf:"bytes,14,opt,name=paused_for,json=pausedFor,proto3" json:"paused_for,omitempty"`
 	Warnings          []*ServerWarning       `protobuf:"bytes,15,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	KnowsReservations bool                   `protobuf:"varint,16,opt,name=knows_reservations,json=knowsReservations,proto3" json:"knows_reservations,omitempty"`
+	Servers           []*ServerStatus        `protobuf:"bytes,17,rep,name=servers,proto3" json:"servers,omitempty"`
+	KnowsServers      bool                   `protobuf:"varint,18,opt,name=knows_servers,json=knowsServers,proto3" json:"knows_servers,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -5640,6 +5703,96 @@ func (x *GetServerInfoResponse) GetKnowsReservations() bool {
 	return false
 }
 
+func (x *GetServerInfoResponse) GetServers() []*ServerStatus {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *GetServerInfoResponse) GetKnowsServers() bool {
+	if x != nil {
+		return x.KnowsServers
+	}
+	return false
+}
+
+type ServerStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Host          string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	State         ServerState            `protobuf:"varint,4,opt,name=state,proto3,enum=ticketlock.v1.ServerState" json:"state,omitempty"`
+	ReportAge     *durationpb.Duration   `protobuf:"bytes,5,opt,name=report_age,json=reportAge,proto3" json:"report_age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerStatus) Reset() {
+	*x = ServerStatus{}
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerStatus) ProtoMessage() {}
+
+func (x *ServerStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
+func (*ServerStatus) Descriptor() ([]byte, []int) {
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ServerStatus) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetState() ServerState {
+	if x != nil {
+		return x.State
+	}
+	return ServerState_SERVER_STATE_UNSPECIFIED
+}
+
+func (x *ServerStatus) GetReportAge() *durationpb.Duration {
+	if x != nil {
+		return x.ReportAge
+	}
+	return nil
+}
+
 type ServerWarning struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -5650,7 +5803,7 @@ type ServerWarning struct {
 
 func (x *ServerWarning) Reset() {
 	*x = ServerWarning{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5662,7 +5815,7 @@ func (x *ServerWarning) String() string {
 func (*ServerWarning) ProtoMessage() {}
 
 func (x *ServerWarning) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5675,7 +5828,7 @@ func (x *ServerWarning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerWarning.ProtoReflect.Descriptor instead.
 func (*ServerWarning) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ServerWarning) GetKind() string {
@@ -6127,7 +6280,7 @@ const file_ticketlock_v1_lock_proto_rawDesc = "" +
 	"\x0f_forgotten_onceB\x0f\n" +
 	"\r_lowered_fromB\r\n" +
 	"\v_lowered_to\"\x16\n" +
-	"\x14GetServerInfoRequest\"\xc6\x05\n" +
+	"\x14GetServerInfoRequest\"\xa2\x06\n" +
 	"\x15GetServerInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x19\n" +
 	"\bstore_id\x18\x02 \x01(\fR\astoreId\x12\x14\n" +
@@ -6149,10 +6302,19 @@ const file_ticketlock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"paused_for\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\tpausedFor\x128\n" +
 	"\bwarnings\x18\x0f \x03(\v2\x1c.ticketlock.v1.ServerWarningR\bwarnings\x12-\n" +
-	"\x12knows_reservations\x18\x10 \x01(\bR\x11knowsReservations\x1a9\n" +
+	"\x12knows_reservations\x18\x10 \x01(\bR\x11knowsReservations\x125\n" +
+	"\aservers\x18\x11 \x03(\v2\x1b.ticketlock.v1.ServerStatusR\aservers\x12#\n" +
+	"\rknows_servers\x18\x12 \x01(\bR\fknowsServers\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"=\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xc2\x01\n" +
+	"\fServerStatus\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x120\n" +
+	"\x05state\x18\x04 \x01(\x0e2\x1a.ticketlock.v1.ServerStateR\x05state\x128\n" +
+	"\n" +
+	"report_age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\treportAge\"=\n" +
 	"\rServerWarning\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage*z\n" +
@@ -6257,7 +6419,15 @@ const file_ticketlock_v1_lock_proto_rawDesc = "" +
 	"\x11JOB_STATE_RUNNING\x10\x02\x12\x17\n" +
 	"\x13JOB_STATE_SUCCEEDED\x10\x03\x12\x15\n" +
 	"\x11JOB_STATE_SKIPPED\x10\x04\x12\x14\n" +
-	"\x10JOB_STATE_MISSED\x10\x05Ba\n" +
+	"\x10JOB_STATE_MISSED\x10\x05*\xc8\x01\n" +
+	"\vServerState\x12\x1c\n" +
+	"\x18SERVER_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13SERVER_STATE_ACTIVE\x10\x01\x12\x18\n" +
+	"\x14SERVER_STATE_STANDBY\x10\x02\x12\x18\n" +
+	"\x14SERVER_STATE_LOADING\x10\x03\x12\x1a\n" +
+	"\x16SERVER_STATE_NOT_READY\x10\x04\x12\x18\n" +
+	"\x14SERVER_STATE_STOPPED\x10\x05\x12\x18\n" +
+	"\x14SERVER_STATE_MISSING\x10\x06Ba\n" +
 	"\x10io.ticketlock.v1P\x01Z\x1aticketlock/v1;ticketlockv1\xaa\x02\rTicketlock.V1\xca\x02\rTicketlock\\V1\xea\x02\x0eTicketlock::V1b\x06proto3"
 
 var (
@@ -6272,8 +6442,8 @@ func file_ticketlock_v1_lock_proto_rawDescGZIP() []byte {
 	return file_ticketlock_v1_lock_proto_rawDescData
 }
 
-var file_ticketlock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_ticketlock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_ticketlock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
+var file_ticketlock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_ticketlock_v1_lock_proto_goTypes = []any{
 	(OnDisconnect)(0),             // 0: ticketlock.v1.OnDisconnect
 	(WaitReason)(0),               // 1: ticketlock.v1.WaitReason
@@ -6290,212 +6460,217 @@ var file_ticketlock_v1_lock_proto_goTypes = []any{
 	(Availability)(0),             // 12: ticketlock.v1.Availability
 	(LockEventKind)(0),            // 13: ticketlock.v1.LockEventKind
 	(JobState)(0),                 // 14: ticketlock.v1.JobState
-	(*LockRequest)(nil),           // 15: ticketlock.v1.LockRequest
-	(*LockResponse)(nil),          // 16: ticketlock.v1.LockResponse
-	(*Queued)(nil),                // 17: ticketlock.v1.Queued
-	(*Granted)(nil),               // 18: ticketlock.v1.Granted
-	(*Refused)(nil),               // 19: ticketlock.v1.Refused
-	(*Lost)(nil),                  // 20: ticketlock.v1.Lost
-	(*UnlockRequest)(nil),         // 21: ticketlock.v1.UnlockRequest
-	(*UnlockResponse)(nil),        // 22: ticketlock.v1.UnlockResponse
-	(*Outcome)(nil),               // 23: ticketlock.v1.Outcome
-	(*RenewRequest)(nil),          // 24: ticketlock.v1.RenewRequest
-	(*RenewItem)(nil),             // 25: ticketlock.v1.RenewItem
-	(*RenewResponse)(nil),         // 26: ticketlock.v1.RenewResponse
-	(*RenewResult)(nil),           // 27: ticketlock.v1.RenewResult
-	(*TryLockRequest)(nil),        // 28: ticketlock.v1.TryLockRequest
-	(*TryLockResponse)(nil),       // 29: ticketlock.v1.TryLockResponse
-	(*Attach)(nil),                // 30: ticketlock.v1.Attach
-	(*EventOptions)(nil),          // 31: ticketlock.v1.EventOptions
-	(*EnclosingLocks)(nil),        // 32: ticketlock.v1.EnclosingLocks
-	(*Contended)(nil),             // 33: ticketlock.v1.Contended
-	(*Expiring)(nil),              // 34: ticketlock.v1.Expiring
-	(*RevokeRequested)(nil),       // 35: ticketlock.v1.RevokeRequested
-	(*ServerDraining)(nil),        // 36: ticketlock.v1.ServerDraining
-	(*WaitDetails)(nil),           // 37: ticketlock.v1.WaitDetails
-	(*Freeze)(nil),                // 38: ticketlock.v1.Freeze
-	(*Promotion)(nil),             // 39: ticketlock.v1.Promotion
-	(*Obstacle)(nil),              // 40: ticketlock.v1.Obstacle
-	(*Deadlock)(nil),              // 41: ticketlock.v1.Deadlock
-	(*DeadlockStep)(nil),          // 42: ticketlock.v1.DeadlockStep
-	(*Operator)(nil),              // 43: ticketlock.v1.Operator
-	(*CheckTokenRequest)(nil),     // 44: ticketlock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),    // 45: ticketlock.v1.CheckTokenResponse
-	(*GetLockRequest)(nil),        // 46: ticketlock.v1.GetLockRequest
-	(*GetLockResponse)(nil),       // 47: ticketlock.v1.GetLockResponse
-	(*LockInfo)(nil),              // 48: ticketlock.v1.LockInfo
-	(*Holder)(nil),                // 49: ticketlock.v1.Holder
-	(*Waiter)(nil),                // 50: ticketlock.v1.Waiter
-	(*ListLocksRequest)(nil),      // 51: ticketlock.v1.ListLocksRequest
-	(*ListLocksResponse)(nil),     // 52: ticketlock.v1.ListLocksResponse
-	(*PartitionScope)(nil),        // 53: ticketlock.v1.PartitionScope
-	(*ExplainWaitRequest)(nil),    // 54: ticketlock.v1.ExplainWaitRequest
-	(*ExplainWaitResponse)(nil),   // 55: ticketlock.v1.ExplainWaitResponse
-	(*WaitStep)(nil),              // 56: ticketlock.v1.WaitStep
-	(*WatchLocksRequest)(nil),     // 57: ticketlock.v1.WatchLocksRequest
-	(*WatchLocksResponse)(nil),    // 58: ticketlock.v1.WatchLocksResponse
-	(*SnapshotEnd)(nil),           // 59: ticketlock.v1.SnapshotEnd
-	(*Resync)(nil),                // 60: ticketlock.v1.Resync
-	(*LockEvent)(nil),             // 61: ticketlock.v1.LockEvent
-	(*GetHistoryRequest)(nil),     // 62: ticketlock.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),    // 63: ticketlock.v1.GetHistoryResponse
-	(*HistoryGaps)(nil),           // 64: ticketlock.v1.HistoryGaps
-	(*PastEvent)(nil),             // 65: ticketlock.v1.PastEvent
-	(*RecordedRun)(nil),           // 66: ticketlock.v1.RecordedRun
-	(*JobRecord)(nil),             // 67: ticketlock.v1.JobRecord
-	(*MonitoredJob)(nil),          // 68: ticketlock.v1.MonitoredJob
-	(*JobSummary)(nil),            // 69: ticketlock.v1.JobSummary
-	(*Correction)(nil),            // 70: ticketlock.v1.Correction
-	(*GetServerInfoRequest)(nil),  // 71: ticketlock.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil), // 72: ticketlock.v1.GetServerInfoResponse
-	(*ServerWarning)(nil),         // 73: ticketlock.v1.ServerWarning
-	nil,                           // 74: ticketlock.v1.LockRequest.MetadataEntry
-	nil,                           // 75: ticketlock.v1.TryLockRequest.MetadataEntry
-	nil,                           // 76: ticketlock.v1.Holder.MetadataEntry
-	nil,                           // 77: ticketlock.v1.Waiter.MetadataEntry
-	nil,                           // 78: ticketlock.v1.LockEvent.MetadataEntry
-	nil,                           // 79: ticketlock.v1.GetServerInfoResponse.LimitsEntry
-	(*durationpb.Duration)(nil),   // 80: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 81: google.protobuf.Timestamp
+	(ServerState)(0),              // 15: ticketlock.v1.ServerState
+	(*LockRequest)(nil),           // 16: ticketlock.v1.LockRequest
+	(*LockResponse)(nil),          // 17: ticketlock.v1.LockResponse
+	(*Queued)(nil),                // 18: ticketlock.v1.Queued
+	(*Granted)(nil),               // 19: ticketlock.v1.Granted
+	(*Refused)(nil),               // 20: ticketlock.v1.Refused
+	(*Lost)(nil),                  // 21: ticketlock.v1.Lost
+	(*UnlockRequest)(nil),         // 22: ticketlock.v1.UnlockRequest
+	(*UnlockResponse)(nil),        // 23: ticketlock.v1.UnlockResponse
+	(*Outcome)(nil),               // 24: ticketlock.v1.Outcome
+	(*RenewRequest)(nil),          // 25: ticketlock.v1.RenewRequest
+	(*RenewItem)(nil),             // 26: ticketlock.v1.RenewItem
+	(*RenewResponse)(nil),         // 27: ticketlock.v1.RenewResponse
+	(*RenewResult)(nil),           // 28: ticketlock.v1.RenewResult
+	(*TryLockRequest)(nil),        // 29: ticketlock.v1.TryLockRequest
+	(*TryLockResponse)(nil),       // 30: ticketlock.v1.TryLockResponse
+	(*Attach)(nil),                // 31: ticketlock.v1.Attach
+	(*EventOptions)(nil),          // 32: ticketlock.v1.EventOptions
+	(*EnclosingLocks)(nil),        // 33: ticketlock.v1.EnclosingLocks
+	(*Contended)(nil),             // 34: ticketlock.v1.Contended
+	(*Expiring)(nil),              // 35: ticketlock.v1.Expiring
+	(*RevokeRequested)(nil),       // 36: ticketlock.v1.RevokeRequested
+	(*ServerDraining)(nil),        // 37: ticketlock.v1.ServerDraining
+	(*WaitDetails)(nil),           // 38: ticketlock.v1.WaitDetails
+	(*Freeze)(nil),                // 39: ticketlock.v1.Freeze
+	(*Promotion)(nil),             // 40: ticketlock.v1.Promotion
+	(*Obstacle)(nil),              // 41: ticketlock.v1.Obstacle
+	(*Deadlock)(nil),              // 42: ticketlock.v1.Deadlock
+	(*DeadlockStep)(nil),          // 43: ticketlock.v1.DeadlockStep
+	(*Operator)(nil),              // 44: ticketlock.v1.Operator
+	(*CheckTokenRequest)(nil),     // 45: ticketlock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),    // 46: ticketlock.v1.CheckTokenResponse
+	(*GetLockRequest)(nil),        // 47: ticketlock.v1.GetLockRequest
+	(*GetLockResponse)(nil),       // 48: ticketlock.v1.GetLockResponse
+	(*LockInfo)(nil),              // 49: ticketlock.v1.LockInfo
+	(*Holder)(nil),                // 50: ticketlock.v1.Holder
+	(*Waiter)(nil),                // 51: ticketlock.v1.Waiter
+	(*ListLocksRequest)(nil),      // 52: ticketlock.v1.ListLocksRequest
+	(*ListLocksResponse)(nil),     // 53: ticketlock.v1.ListLocksResponse
+	(*PartitionScope)(nil),        // 54: ticketlock.v1.PartitionScope
+	(*ExplainWaitRequest)(nil),    // 55: ticketlock.v1.ExplainWaitRequest
+	(*ExplainWaitResponse)(nil),   // 56: ticketlock.v1.ExplainWaitResponse
+	(*WaitStep)(nil),              // 57: ticketlock.v1.WaitStep
+	(*WatchLocksRequest)(nil),     // 58: ticketlock.v1.WatchLocksRequest
+	(*WatchLocksResponse)(nil),    // 59: ticketlock.v1.WatchLocksResponse
+	(*SnapshotEnd)(nil),           // 60: ticketlock.v1.SnapshotEnd
+	(*Resync)(nil),                // 61: ticketlock.v1.Resync
+	(*LockEvent)(nil),             // 62: ticketlock.v1.LockEvent
+	(*GetHistoryRequest)(nil),     // 63: ticketlock.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),    // 64: ticketlock.v1.GetHistoryResponse
+	(*HistoryGaps)(nil),           // 65: ticketlock.v1.HistoryGaps
+	(*PastEvent)(nil),             // 66: ticketlock.v1.PastEvent
+	(*RecordedRun)(nil),           // 67: ticketlock.v1.RecordedRun
+	(*JobRecord)(nil),             // 68: ticketlock.v1.JobRecord
+	(*MonitoredJob)(nil),          // 69: ticketlock.v1.MonitoredJob
+	(*JobSummary)(nil),            // 70: ticketlock.v1.JobSummary
+	(*Correction)(nil),            // 71: ticketlock.v1.Correction
+	(*GetServerInfoRequest)(nil),  // 72: ticketlock.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil), // 73: ticketlock.v1.GetServerInfoResponse
+	(*ServerStatus)(nil),          // 74: ticketlock.v1.ServerStatus
+	(*ServerWarning)(nil),         // 75: ticketlock.v1.ServerWarning
+	nil,                           // 76: ticketlock.v1.LockRequest.MetadataEntry
+	nil,                           // 77: ticketlock.v1.TryLockRequest.MetadataEntry
+	nil,                           // 78: ticketlock.v1.Holder.MetadataEntry
+	nil,                           // 79: ticketlock.v1.Waiter.MetadataEntry
+	nil,                           // 80: ticketlock.v1.LockEvent.MetadataEntry
+	nil,                           // 81: ticketlock.v1.GetServerInfoResponse.LimitsEntry
+	(*durationpb.Duration)(nil),   // 82: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 83: google.protobuf.Timestamp
 }
 var file_ticketlock_v1_lock_proto_depIdxs = []int32{
-	30,  // 0: ticketlock.v1.LockRequest.attach:type_name -> ticketlock.v1.Attach
+	31,  // 0: ticketlock.v1.LockRequest.attach:type_name -> ticketlock.v1.Attach
 	8,   // 1: ticketlock.v1.LockRequest.mode:type_name -> ticketlock.v1.LockMode
-	80,  // 2: ticketlock.v1.LockRequest.ttl:type_name -> google.protobuf.Duration
-	80,  // 3: ticketlock.v1.LockRequest.wait_timeout:type_name -> google.protobuf.Duration
+	82,  // 2: ticketlock.v1.LockRequest.ttl:type_name -> google.protobuf.Duration
+	82,  // 3: ticketlock.v1.LockRequest.wait_timeout:type_name -> google.protobuf.Duration
 	0,   // 4: ticketlock.v1.LockRequest.on_disconnect:type_name -> ticketlock.v1.OnDisconnect
-	80,  // 5: ticketlock.v1.LockRequest.grace:type_name -> google.protobuf.Duration
+	82,  // 5: ticketlock.v1.LockRequest.grace:type_name -> google.protobuf.Duration
 	9,   // 6: ticketlock.v1.LockRequest.same_owner:type_name -> ticketlock.v1.SameOwner
-	80,  // 7: ticketlock.v1.LockRequest.lock_delay:type_name -> google.protobuf.Duration
-	80,  // 8: ticketlock.v1.LockRequest.max_hold:type_name -> google.protobuf.Duration
-	74,  // 9: ticketlock.v1.LockRequest.metadata:type_name -> ticketlock.v1.LockRequest.MetadataEntry
-	31,  // 10: ticketlock.v1.LockRequest.events:type_name -> ticketlock.v1.EventOptions
-	80,  // 11: ticketlock.v1.LockRequest.min_hold:type_name -> google.protobuf.Duration
-	32,  // 12: ticketlock.v1.LockRequest.enclosing:type_name -> ticketlock.v1.EnclosingLocks
-	17,  // 13: ticketlock.v1.LockResponse.queued:type_name -> ticketlock.v1.Queued
-	18,  // 14: ticketlock.v1.LockResponse.granted:type_name -> ticketlock.v1.Granted
-	33,  // 15: ticketlock.v1.LockResponse.contended:type_name -> ticketlock.v1.Contended
-	34,  // 16: ticketlock.v1.LockResponse.expiring:type_name -> ticketlock.v1.Expiring
-	35,  // 17: ticketlock.v1.LockResponse.revoke_requested:type_name -> ticketlock.v1.RevokeRequested
-	20,  // 18: ticketlock.v1.LockResponse.lost:type_name -> ticketlock.v1.Lost
-	19,  // 19: ticketlock.v1.LockResponse.refused:type_name -> ticketlock.v1.Refused
-	36,  // 20: ticketlock.v1.LockResponse.server_draining:type_name -> ticketlock.v1.ServerDraining
-	37,  // 21: ticketlock.v1.LockResponse.wait_details:type_name -> ticketlock.v1.WaitDetails
-	80,  // 22: ticketlock.v1.Queued.eta:type_name -> google.protobuf.Duration
+	82,  // 7: ticketlock.v1.LockRequest.lock_delay:type_name -> google.protobuf.Duration
+	82,  // 8: ticketlock.v1.LockRequest.max_hold:type_name -> google.protobuf.Duration
+	76,  // 9: ticketlock.v1.LockRequest.metadata:type_name -> ticketlock.v1.LockRequest.MetadataEntry
+	32,  // 10: ticketlock.v1.LockRequest.events:type_name -> ticketlock.v1.EventOptions
+	82,  // 11: ticketlock.v1.LockRequest.min_hold:type_name -> google.protobuf.Duration
+	33,  // 12: ticketlock.v1.LockRequest.enclosing:type_name -> ticketlock.v1.EnclosingLocks
+	18,  // 13: ticketlock.v1.LockResponse.queued:type_name -> ticketlock.v1.Queued
+	19,  // 14: ticketlock.v1.LockResponse.granted:type_name -> ticketlock.v1.Granted
+	34,  // 15: ticketlock.v1.LockResponse.contended:type_name -> ticketlock.v1.Contended
+	35,  // 16: ticketlock.v1.LockResponse.expiring:type_name -> ticketlock.v1.Expiring
+	36,  // 17: ticketlock.v1.LockResponse.revoke_requested:type_name -> ticketlock.v1.RevokeRequested
+	21,  // 18: ticketlock.v1.LockResponse.lost:type_name -> ticketlock.v1.Lost
+	20,  // 19: ticketlock.v1.LockResponse.refused:type_name -> ticketlock.v1.Refused
+	37,  // 20: ticketlock.v1.LockResponse.server_draining:type_name -> ticketlock.v1.ServerDraining
+	38,  // 21: ticketlock.v1.LockResponse.wait_details:type_name -> ticketlock.v1.WaitDetails
+	82,  // 22: ticketlock.v1.Queued.eta:type_name -> google.protobuf.Duration
 	1,   // 23: ticketlock.v1.Queued.reason:type_name -> ticketlock.v1.WaitReason
-	49,  // 24: ticketlock.v1.Queued.holder:type_name -> ticketlock.v1.Holder
-	80,  // 25: ticketlock.v1.Granted.ttl:type_name -> google.protobuf.Duration
-	80,  // 26: ticketlock.v1.Granted.waited:type_name -> google.protobuf.Duration
-	23,  // 27: ticketlock.v1.Granted.previous_outcome:type_name -> ticketlock.v1.Outcome
-	80,  // 28: ticketlock.v1.Granted.max_hold_left:type_name -> google.protobuf.Duration
+	50,  // 24: ticketlock.v1.Queued.holder:type_name -> ticketlock.v1.Holder
+	82,  // 25: ticketlock.v1.Granted.ttl:type_name -> google.protobuf.Duration
+	82,  // 26: ticketlock.v1.Granted.waited:type_name -> google.protobuf.Duration
+	24,  // 27: ticketlock.v1.Granted.previous_outcome:type_name -> ticketlock.v1.Outcome
+	82,  // 28: ticketlock.v1.Granted.max_hold_left:type_name -> google.protobuf.Duration
 	2,   // 29: ticketlock.v1.Refused.reason:type_name -> ticketlock.v1.RefusedReason
-	40,  // 30: ticketlock.v1.Refused.obstacle:type_name -> ticketlock.v1.Obstacle
-	38,  // 31: ticketlock.v1.Refused.freeze:type_name -> ticketlock.v1.Freeze
-	69,  // 32: ticketlock.v1.Refused.winner:type_name -> ticketlock.v1.JobSummary
+	41,  // 30: ticketlock.v1.Refused.obstacle:type_name -> ticketlock.v1.Obstacle
+	39,  // 31: ticketlock.v1.Refused.freeze:type_name -> ticketlock.v1.Freeze
+	70,  // 32: ticketlock.v1.Refused.winner:type_name -> ticketlock.v1.JobSummary
 	3,   // 33: ticketlock.v1.Lost.reason:type_name -> ticketlock.v1.LostReason
-	23,  // 34: ticketlock.v1.UnlockRequest.outcome:type_name -> ticketlock.v1.Outcome
+	24,  // 34: ticketlock.v1.UnlockRequest.outcome:type_name -> ticketlock.v1.Outcome
 	5,   // 35: ticketlock.v1.UnlockResponse.result:type_name -> ticketlock.v1.UnlockResult
 	3,   // 36: ticketlock.v1.UnlockResponse.ended_by:type_name -> ticketlock.v1.LostReason
 	4,   // 37: ticketlock.v1.UnlockResponse.released_by:type_name -> ticketlock.v1.ReleasedBy
 	6,   // 38: ticketlock.v1.Outcome.status:type_name -> ticketlock.v1.OutcomeStatus
-	25,  // 39: ticketlock.v1.RenewRequest.items:type_name -> ticketlock.v1.RenewItem
-	80,  // 40: ticketlock.v1.RenewItem.ttl:type_name -> google.protobuf.Duration
-	27,  // 41: ticketlock.v1.RenewResponse.results:type_name -> ticketlock.v1.RenewResult
+	26,  // 39: ticketlock.v1.RenewRequest.items:type_name -> ticketlock.v1.RenewItem
+	82,  // 40: ticketlock.v1.RenewItem.ttl:type_name -> google.protobuf.Duration
+	28,  // 41: ticketlock.v1.RenewResponse.results:type_name -> ticketlock.v1.RenewResult
 	7,   // 42: ticketlock.v1.RenewResult.status:type_name -> ticketlock.v1.RenewStatus
-	80,  // 43: ticketlock.v1.RenewResult.ttl:type_name -> google.protobuf.Duration
-	35,  // 44: ticketlock.v1.RenewResult.revoke_requested:type_name -> ticketlock.v1.RevokeRequested
+	82,  // 43: ticketlock.v1.RenewResult.ttl:type_name -> google.protobuf.Duration
+	36,  // 44: ticketlock.v1.RenewResult.revoke_requested:type_name -> ticketlock.v1.RevokeRequested
 	8,   // 45: ticketlock.v1.TryLockRequest.mode:type_name -> ticketlock.v1.LockMode
-	80,  // 46: ticketlock.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	82,  // 46: ticketlock.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
 	9,   // 47: ticketlock.v1.TryLockRequest.same_owner:type_name -> ticketlock.v1.SameOwner
-	80,  // 48: ticketlock.v1.TryLockRequest.lock_delay:type_name -> google.protobuf.Duration
-	80,  // 49: ticketlock.v1.TryLockRequest.max_hold:type_name -> google.protobuf.Duration
-	75,  // 50: ticketlock.v1.TryLockRequest.metadata:type_name -> ticketlock.v1.TryLockRequest.MetadataEntry
-	80,  // 51: ticketlock.v1.TryLockRequest.min_hold:type_name -> google.protobuf.Duration
-	18,  // 52: ticketlock.v1.TryLockResponse.granted:type_name -> ticketlock.v1.Granted
-	19,  // 53: ticketlock.v1.TryLockResponse.refused:type_name -> ticketlock.v1.Refused
+	82,  // 48: ticketlock.v1.TryLockRequest.lock_delay:type_name -> google.protobuf.Duration
+	82,  // 49: ticketlock.v1.TryLockRequest.max_hold:type_name -> google.protobuf.Duration
+	77,  // 50: ticketlock.v1.TryLockRequest.metadata:type_name -> ticketlock.v1.TryLockRequest.MetadataEntry
+	82,  // 51: ticketlock.v1.TryLockRequest.min_hold:type_name -> google.protobuf.Duration
+	19,  // 52: ticketlock.v1.TryLockResponse.granted:type_name -> ticketlock.v1.Granted
+	20,  // 53: ticketlock.v1.TryLockResponse.refused:type_name -> ticketlock.v1.Refused
 	10,  // 54: ticketlock.v1.Attach.mode:type_name -> ticketlock.v1.AttachMode
-	80,  // 55: ticketlock.v1.Expiring.left:type_name -> google.protobuf.Duration
-	80,  // 56: ticketlock.v1.RevokeRequested.time_left:type_name -> google.protobuf.Duration
-	80,  // 57: ticketlock.v1.ServerDraining.time_left:type_name -> google.protobuf.Duration
-	38,  // 58: ticketlock.v1.WaitDetails.freeze:type_name -> ticketlock.v1.Freeze
-	39,  // 59: ticketlock.v1.WaitDetails.promotion:type_name -> ticketlock.v1.Promotion
-	81,  // 60: ticketlock.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	49,  // 61: ticketlock.v1.Obstacle.holder:type_name -> ticketlock.v1.Holder
-	50,  // 62: ticketlock.v1.Obstacle.waiter:type_name -> ticketlock.v1.Waiter
-	80,  // 63: ticketlock.v1.Obstacle.lock_delay_left:type_name -> google.protobuf.Duration
-	43,  // 64: ticketlock.v1.Obstacle.operator:type_name -> ticketlock.v1.Operator
-	41,  // 65: ticketlock.v1.Obstacle.deadlock:type_name -> ticketlock.v1.Deadlock
-	42,  // 66: ticketlock.v1.Deadlock.steps:type_name -> ticketlock.v1.DeadlockStep
+	82,  // 55: ticketlock.v1.Expiring.left:type_name -> google.protobuf.Duration
+	82,  // 56: ticketlock.v1.RevokeRequested.time_left:type_name -> google.protobuf.Duration
+	82,  // 57: ticketlock.v1.ServerDraining.time_left:type_name -> google.protobuf.Duration
+	39,  // 58: ticketlock.v1.WaitDetails.freeze:type_name -> ticketlock.v1.Freeze
+	40,  // 59: ticketlock.v1.WaitDetails.promotion:type_name -> ticketlock.v1.Promotion
+	83,  // 60: ticketlock.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	50,  // 61: ticketlock.v1.Obstacle.holder:type_name -> ticketlock.v1.Holder
+	51,  // 62: ticketlock.v1.Obstacle.waiter:type_name -> ticketlock.v1.Waiter
+	82,  // 63: ticketlock.v1.Obstacle.lock_delay_left:type_name -> google.protobuf.Duration
+	44,  // 64: ticketlock.v1.Obstacle.operator:type_name -> ticketlock.v1.Operator
+	42,  // 65: ticketlock.v1.Obstacle.deadlock:type_name -> ticketlock.v1.Deadlock
+	43,  // 66: ticketlock.v1.Deadlock.steps:type_name -> ticketlock.v1.DeadlockStep
 	11,  // 67: ticketlock.v1.CheckTokenResponse.status:type_name -> ticketlock.v1.TokenStatus
-	80,  // 68: ticketlock.v1.CheckTokenResponse.lease_left:type_name -> google.protobuf.Duration
-	48,  // 69: ticketlock.v1.GetLockResponse.lock:type_name -> ticketlock.v1.LockInfo
-	49,  // 70: ticketlock.v1.LockInfo.holders:type_name -> ticketlock.v1.Holder
-	50,  // 71: ticketlock.v1.LockInfo.waiters:type_name -> ticketlock.v1.Waiter
-	80,  // 72: ticketlock.v1.LockInfo.lock_delay_left:type_name -> google.protobuf.Duration
-	23,  // 73: ticketlock.v1.LockInfo.pending_outcome:type_name -> ticketlock.v1.Outcome
-	38,  // 74: ticketlock.v1.LockInfo.freeze:type_name -> ticketlock.v1.Freeze
-	39,  // 75: ticketlock.v1.LockInfo.promotions:type_name -> ticketlock.v1.Promotion
+	82,  // 68: ticketlock.v1.CheckTokenResponse.lease_left:type_name -> google.protobuf.Duration
+	49,  // 69: ticketlock.v1.GetLockResponse.lock:type_name -> ticketlock.v1.LockInfo
+	50,  // 70: ticketlock.v1.LockInfo.holders:type_name -> ticketlock.v1.Holder
+	51,  // 71: ticketlock.v1.LockInfo.waiters:type_name -> ticketlock.v1.Waiter
+	82,  // 72: ticketlock.v1.LockInfo.lock_delay_left:type_name -> google.protobuf.Duration
+	24,  // 73: ticketlock.v1.LockInfo.pending_outcome:type_name -> ticketlock.v1.Outcome
+	39,  // 74: ticketlock.v1.LockInfo.freeze:type_name -> ticketlock.v1.Freeze
+	40,  // 75: ticketlock.v1.LockInfo.promotions:type_name -> ticketlock.v1.Promotion
 	12,  // 76: ticketlock.v1.LockInfo.availability:type_name -> ticketlock.v1.Availability
-	67,  // 77: ticketlock.v1.LockInfo.jobs:type_name -> ticketlock.v1.JobRecord
+	68,  // 77: ticketlock.v1.LockInfo.jobs:type_name -> ticketlock.v1.JobRecord
 	8,   // 78: ticketlock.v1.Holder.mode:type_name -> ticketlock.v1.LockMode
-	80,  // 79: ticketlock.v1.Holder.held:type_name -> google.protobuf.Duration
-	80,  // 80: ticketlock.v1.Holder.lease_left:type_name -> google.protobuf.Duration
-	76,  // 81: ticketlock.v1.Holder.metadata:type_name -> ticketlock.v1.Holder.MetadataEntry
-	80,  // 82: ticketlock.v1.Holder.withdrawn_in:type_name -> google.protobuf.Duration
-	80,  // 83: ticketlock.v1.Holder.last_heard:type_name -> google.protobuf.Duration
+	82,  // 79: ticketlock.v1.Holder.held:type_name -> google.protobuf.Duration
+	82,  // 80: ticketlock.v1.Holder.lease_left:type_name -> google.protobuf.Duration
+	78,  // 81: ticketlock.v1.Holder.metadata:type_name -> ticketlock.v1.Holder.MetadataEntry
+	82,  // 82: ticketlock.v1.Holder.withdrawn_in:type_name -> google.protobuf.Duration
+	82,  // 83: ticketlock.v1.Holder.last_heard:type_name -> google.protobuf.Duration
 	8,   // 84: ticketlock.v1.Waiter.mode:type_name -> ticketlock.v1.LockMode
-	80,  // 85: ticketlock.v1.Waiter.waited:type_name -> google.protobuf.Duration
-	77,  // 86: ticketlock.v1.Waiter.metadata:type_name -> ticketlock.v1.Waiter.MetadataEntry
-	48,  // 87: ticketlock.v1.ListLocksResponse.locks:type_name -> ticketlock.v1.LockInfo
-	53,  // 88: ticketlock.v1.ListLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
-	56,  // 89: ticketlock.v1.ExplainWaitResponse.steps:type_name -> ticketlock.v1.WaitStep
-	48,  // 90: ticketlock.v1.WaitStep.lock:type_name -> ticketlock.v1.LockInfo
-	48,  // 91: ticketlock.v1.WatchLocksResponse.snapshot:type_name -> ticketlock.v1.LockInfo
-	59,  // 92: ticketlock.v1.WatchLocksResponse.snapshot_end:type_name -> ticketlock.v1.SnapshotEnd
-	61,  // 93: ticketlock.v1.WatchLocksResponse.changed:type_name -> ticketlock.v1.LockEvent
-	60,  // 94: ticketlock.v1.WatchLocksResponse.resync:type_name -> ticketlock.v1.Resync
-	53,  // 95: ticketlock.v1.WatchLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
+	82,  // 85: ticketlock.v1.Waiter.waited:type_name -> google.protobuf.Duration
+	79,  // 86: ticketlock.v1.Waiter.metadata:type_name -> ticketlock.v1.Waiter.MetadataEntry
+	49,  // 87: ticketlock.v1.ListLocksResponse.locks:type_name -> ticketlock.v1.LockInfo
+	54,  // 88: ticketlock.v1.ListLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
+	57,  // 89: ticketlock.v1.ExplainWaitResponse.steps:type_name -> ticketlock.v1.WaitStep
+	49,  // 90: ticketlock.v1.WaitStep.lock:type_name -> ticketlock.v1.LockInfo
+	49,  // 91: ticketlock.v1.WatchLocksResponse.snapshot:type_name -> ticketlock.v1.LockInfo
+	60,  // 92: ticketlock.v1.WatchLocksResponse.snapshot_end:type_name -> ticketlock.v1.SnapshotEnd
+	62,  // 93: ticketlock.v1.WatchLocksResponse.changed:type_name -> ticketlock.v1.LockEvent
+	61,  // 94: ticketlock.v1.WatchLocksResponse.resync:type_name -> ticketlock.v1.Resync
+	54,  // 95: ticketlock.v1.WatchLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
 	13,  // 96: ticketlock.v1.LockEvent.kind:type_name -> ticketlock.v1.LockEventKind
 	8,   // 97: ticketlock.v1.LockEvent.mode:type_name -> ticketlock.v1.LockMode
-	78,  // 98: ticketlock.v1.LockEvent.metadata:type_name -> ticketlock.v1.LockEvent.MetadataEntry
-	23,  // 99: ticketlock.v1.LockEvent.outcome:type_name -> ticketlock.v1.Outcome
-	20,  // 100: ticketlock.v1.LockEvent.lost:type_name -> ticketlock.v1.Lost
-	19,  // 101: ticketlock.v1.LockEvent.refused:type_name -> ticketlock.v1.Refused
-	43,  // 102: ticketlock.v1.LockEvent.revoked:type_name -> ticketlock.v1.Operator
-	65,  // 103: ticketlock.v1.GetHistoryResponse.events:type_name -> ticketlock.v1.PastEvent
-	53,  // 104: ticketlock.v1.GetHistoryResponse.scope:type_name -> ticketlock.v1.PartitionScope
-	64,  // 105: ticketlock.v1.GetHistoryResponse.gaps:type_name -> ticketlock.v1.HistoryGaps
-	81,  // 106: ticketlock.v1.HistoryGaps.runs_until:type_name -> google.protobuf.Timestamp
-	81,  // 107: ticketlock.v1.HistoryGaps.skips_until:type_name -> google.protobuf.Timestamp
-	81,  // 108: ticketlock.v1.HistoryGaps.others_until:type_name -> google.protobuf.Timestamp
-	81,  // 109: ticketlock.v1.PastEvent.time:type_name -> google.protobuf.Timestamp
-	80,  // 110: ticketlock.v1.PastEvent.lasted:type_name -> google.protobuf.Duration
-	61,  // 111: ticketlock.v1.PastEvent.event:type_name -> ticketlock.v1.LockEvent
-	66,  // 112: ticketlock.v1.PastEvent.run:type_name -> ticketlock.v1.RecordedRun
-	69,  // 113: ticketlock.v1.PastEvent.skipped:type_name -> ticketlock.v1.JobSummary
-	69,  // 114: ticketlock.v1.PastEvent.missed:type_name -> ticketlock.v1.JobSummary
-	70,  // 115: ticketlock.v1.RecordedRun.correction:type_name -> ticketlock.v1.Correction
-	69,  // 116: ticketlock.v1.JobRecord.latest_success:type_name -> ticketlock.v1.JobSummary
-	69,  // 117: ticketlock.v1.JobRecord.highest:type_name -> ticketlock.v1.JobSummary
-	69,  // 118: ticketlock.v1.JobRecord.latest_skip:type_name -> ticketlock.v1.JobSummary
-	68,  // 119: ticketlock.v1.JobRecord.monitoring:type_name -> ticketlock.v1.MonitoredJob
-	80,  // 120: ticketlock.v1.MonitoredJob.success_within:type_name -> google.protobuf.Duration
-	81,  // 121: ticketlock.v1.MonitoredJob.last_success:type_name -> google.protobuf.Timestamp
-	81,  // 122: ticketlock.v1.MonitoredJob.due:type_name -> google.protobuf.Timestamp
+	80,  // 98: ticketlock.v1.LockEvent.metadata:type_name -> ticketlock.v1.LockEvent.MetadataEntry
+	24,  // 99: ticketlock.v1.LockEvent.outcome:type_name -> ticketlock.v1.Outcome
+	21,  // 100: ticketlock.v1.LockEvent.lost:type_name -> ticketlock.v1.Lost
+	20,  // 101: ticketlock.v1.LockEvent.refused:type_name -> ticketlock.v1.Refused
+	44,  // 102: ticketlock.v1.LockEvent.revoked:type_name -> ticketlock.v1.Operator
+	66,  // 103: ticketlock.v1.GetHistoryResponse.events:type_name -> ticketlock.v1.PastEvent
+	54,  // 104: ticketlock.v1.GetHistoryResponse.scope:type_name -> ticketlock.v1.PartitionScope
+	65,  // 105: ticketlock.v1.GetHistoryResponse.gaps:type_name -> ticketlock.v1.HistoryGaps
+	83,  // 106: ticketlock.v1.HistoryGaps.runs_until:type_name -> google.protobuf.Timestamp
+	83,  // 107: ticketlock.v1.HistoryGaps.skips_until:type_name -> google.protobuf.Timestamp
+	83,  // 108: ticketlock.v1.HistoryGaps.others_until:type_name -> google.protobuf.Timestamp
+	83,  // 109: ticketlock.v1.PastEvent.time:type_name -> google.protobuf.Timestamp
+	82,  // 110: ticketlock.v1.PastEvent.lasted:type_name -> google.protobuf.Duration
+	62,  // 111: ticketlock.v1.PastEvent.event:type_name -> ticketlock.v1.LockEvent
+	67,  // 112: ticketlock.v1.PastEvent.run:type_name -> ticketlock.v1.RecordedRun
+	70,  // 113: ticketlock.v1.PastEvent.skipped:type_name -> ticketlock.v1.JobSummary
+	70,  // 114: ticketlock.v1.PastEvent.missed:type_name -> ticketlock.v1.JobSummary
+	71,  // 115: ticketlock.v1.RecordedRun.correction:type_name -> ticketlock.v1.Correction
+	70,  // 116: ticketlock.v1.JobRecord.latest_success:type_name -> ticketlock.v1.JobSummary
+	70,  // 117: ticketlock.v1.JobRecord.highest:type_name -> ticketlock.v1.JobSummary
+	70,  // 118: ticketlock.v1.JobRecord.latest_skip:type_name -> ticketlock.v1.JobSummary
+	69,  // 119: ticketlock.v1.JobRecord.monitoring:type_name -> ticketlock.v1.MonitoredJob
+	82,  // 120: ticketlock.v1.MonitoredJob.success_within:type_name -> google.protobuf.Duration
+	83,  // 121: ticketlock.v1.MonitoredJob.last_success:type_name -> google.protobuf.Timestamp
+	83,  // 122: ticketlock.v1.MonitoredJob.due:type_name -> google.protobuf.Timestamp
 	14,  // 123: ticketlock.v1.JobSummary.state:type_name -> ticketlock.v1.JobState
-	81,  // 124: ticketlock.v1.JobSummary.time:type_name -> google.protobuf.Timestamp
-	70,  // 125: ticketlock.v1.JobSummary.correction:type_name -> ticketlock.v1.Correction
-	81,  // 126: ticketlock.v1.Correction.time:type_name -> google.protobuf.Timestamp
-	80,  // 127: ticketlock.v1.GetServerInfoResponse.uptime:type_name -> google.protobuf.Duration
-	79,  // 128: ticketlock.v1.GetServerInfoResponse.limits:type_name -> ticketlock.v1.GetServerInfoResponse.LimitsEntry
-	80,  // 129: ticketlock.v1.GetServerInfoResponse.active_for:type_name -> google.protobuf.Duration
-	80,  // 130: ticketlock.v1.GetServerInfoResponse.paused_for:type_name -> google.protobuf.Duration
-	73,  // 131: ticketlock.v1.GetServerInfoResponse.warnings:type_name -> ticketlock.v1.ServerWarning
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	83,  // 124: ticketlock.v1.JobSummary.time:type_name -> google.protobuf.Timestamp
+	71,  // 125: ticketlock.v1.JobSummary.correction:type_name -> ticketlock.v1.Correction
+	83,  // 126: ticketlock.v1.Correction.time:type_name -> google.protobuf.Timestamp
+	82,  // 127: ticketlock.v1.GetServerInfoResponse.uptime:type_name -> google.protobuf.Duration
+	81,  // 128: ticketlock.v1.GetServerInfoResponse.limits:type_name -> ticketlock.v1.GetServerInfoResponse.LimitsEntry
+	82,  // 129: ticketlock.v1.GetServerInfoResponse.active_for:type_name -> google.protobuf.Duration
+	82,  // 130: ticketlock.v1.GetServerInfoResponse.paused_for:type_name -> google.protobuf.Duration
+	75,  // 131: ticketlock.v1.GetServerInfoResponse.warnings:type_name -> ticketlock.v1.ServerWarning
+	74,  // 132: ticketlock.v1.GetServerInfoResponse.servers:type_name -> ticketlock.v1.ServerStatus
+	15,  // 133: ticketlock.v1.ServerStatus.state:type_name -> ticketlock.v1.ServerState
+	82,  // 134: ticketlock.v1.ServerStatus.report_age:type_name -> google.protobuf.Duration
+	135, // [135:135] is the sub-list for method output_type
+	135, // [135:135] is the sub-list for method input_type
+	135, // [135:135] is the sub-list for extension type_name
+	135, // [135:135] is the sub-list for extension extendee
+	0,   // [0:135] is the sub-list for field type_name
 }
 
 func init() { file_ticketlock_v1_lock_proto_init() }
@@ -6544,8 +6719,8 @@ func file_ticketlock_v1_lock_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ticketlock_v1_lock_proto_rawDesc), len(file_ticketlock_v1_lock_proto_rawDesc)),
-			NumEnums:      15,
-			NumMessages:   65,
+			NumEnums:      16,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::types::{LockSpec, Time};
+use crate::types::{LockSpec, Time, Token};
 
 /// What [`Shard::recover`](crate::Shard::recover) needs to know besides the configuration and the records.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +13,8 @@ pub struct Recovery {
     pub unix_time: Duration,
     /// Returns the time left on a manual hold according to the wall clock (T8). It never extends the hold.
     pub manual_time_left: fn(&LockSpec) -> Option<Duration>,
+    /// Called for each holder of a key whose recovered holders conflict with each other (T4).
+    pub on_conflict: fn(&LockSpec, Token),
     pub pause: Option<GrantPause>,
 }
 
@@ -24,6 +26,7 @@ impl Recovery {
             now,
             unix_time: Duration::ZERO,
             manual_time_left: |_| None,
+            on_conflict: |_, _| {},
             pause: None,
         }
     }

@@ -7,16 +7,30 @@ use std::time::Duration;
 use rustix::process::Pid;
 use serde_json::json;
 use ticketlock_client::platform::{BootClock, Clock as _};
-use ticketlock_client::{Client, Drained, Error, ServerInfo, Takeover};
+use ticketlock_client::{Client, Drained, Error, ServerInfo, ServerState, ServerStatus, Takeover};
 use tokio::time::sleep;
 
 use crate::cli::args::DrainArgs;
 use crate::cli::client::operator_builder;
+use crate::cli::output::servers::state_word;
 use crate::cli::output::{Format, print_message, printable};
 use crate::cli::{exit, system};
 
 /// How often to check whether the server still responds.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
+/// How long a switchover waits for a standby that has just started or caught up. The server needs up to a second to see
+/// its report.
+const NEW_REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a switchover waits for a standby that was ready to report again, which it does every 2 s.
+const NEXT_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a standby can take over now.
+enum Readiness {
+    Ready,
+    /// None of these known standbys has reported that it is ready.
+    NotReady(Vec<ServerStatus>),
+    Unknown,
+}
 
 /// Stops a server, and returns when it has exited.
 pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
@@ -37,6 +51,18 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
         && let Some(obstacle) = &obstacle
     {
         return Err(Error::Argument(format!("--switchover: nothing was stopped because {obstacle}")).into());
+    }
+    if args.switchover {
+        match wait_for_standby(&client).await? {
+            Readiness::Ready => {}
+            Readiness::Unknown => print_message(
+                "cannot tell whether a standby is ready because none has reported its status; stopping the server anyway",
+            ),
+            Readiness::NotReady(standbys) => {
+                print_message(&printable(&refusal(&standbys)));
+                return Ok(ExitCode::from(exit::NOT_ACQUIRED));
+            }
+        }
     }
 
     let by = client.owner().to_owned();
@@ -67,6 +93,54 @@ fn switchover_obstacle(info: &ServerInfo) -> Option<String> {
     } else {
         None
     }
+}
+
+/// Waits briefly for a standby to report that it is ready. An earlier report does not count, because the standby may have
+/// died since.
+async fn wait_for_standby(client: &Client) -> Result<Readiness, Error> {
+    let started = BootClock.now();
+    loop {
+        let waited = BootClock.now() - started;
+        let info = client.server_info().await?;
+        let standbys = Vec::from_iter(info.servers.into_iter().skip(1));
+
+        let is_fresh = |standby: &ServerStatus| standby.report_age.is_some_and(|age| age <= waited);
+        if standbys
+            .iter()
+            .any(|standby| standby.state == ServerState::Standby && is_fresh(standby))
+        {
+            return Ok(Readiness::Ready);
+        }
+
+        let may_be_ready =
+            |standby: &ServerStatus| matches!(standby.state, ServerState::Standby | ServerState::Unknown);
+        let timeout = if standbys.iter().any(may_be_ready) {
+            NEXT_REPORT_TIMEOUT
+        } else {
+            NEW_REPORT_TIMEOUT
+        };
+        if waited >= timeout {
+            let is_known = info.knows_servers && !standbys.is_empty();
+            return Ok(if is_known {
+                Readiness::NotReady(standbys)
+            } else {
+                Readiness::Unknown
+            });
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+fn refusal(standbys: &[ServerStatus]) -> String {
+    let describe = |standby: &ServerStatus| match standby.state {
+        ServerState::Standby | ServerState::Unknown => format!("{} did not report", standby.host),
+        state => format!("{} is {}", standby.host, state_word(state)),
+    };
+    format!(
+        "--switchover: nothing was stopped because no standby is ready: {}. Retry when `ticketlock health` shows one as \
+         STANDBY, or remove the option to stop this server anyway",
+        Vec::from_iter(standbys.iter().map(describe)).join(", ")
+    )
 }
 
 /// Returns the warning for an active server's drain, unless another server has taken over.

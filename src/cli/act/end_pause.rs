@@ -15,7 +15,7 @@ use crate::cli::output::{Format, short_duration};
 #[command(after_help = "Example:\n  \
     ticketlock end-pause --reason \"the migration is stopped\"\n\n\
     First stop every \"forgotten holder\" logged by the server that began the pause, or all holders if it logged \
-    none. Otherwise, two clients can hold the same lock. Requires the `revoke` permission for all keys.\n\n\
+    none or was a standby. Otherwise, two clients can hold the same lock. Requires the `revoke` permission for all keys.\n\n\
     Exit status: 0 grants resumed, 75 grants were not paused, 69 server unavailable.")]
 pub struct EndPauseArgs {
     /// Reason to record in the audit log.

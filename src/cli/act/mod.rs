@@ -1,5 +1,5 @@
 //! The subcommands that change state without running a command: those for locks, queues, freezes, pools and job
-//! records, plus `end-pause` and `drain`.
+//! records, plus `end-pause`, `drain` and `forget-server`.
 
 pub mod action;
 pub mod by_number;
@@ -7,6 +7,7 @@ pub mod drain;
 pub mod end_pause;
 mod followers;
 pub mod forget;
+pub mod forget_server;
 pub mod freeze;
 mod freeze_report;
 pub mod hold;

@@ -24,7 +24,7 @@ const GROUPS: [(&str, &str); 6] = [
     ),
     (
         "Server administration",
-        "health drain end-pause new-token backup restore inspect",
+        "health drain forget-server end-pause new-token backup restore inspect",
     ),
     ("Scaling and testing", "partitions move bench verify"),
 ];

@@ -23,6 +23,7 @@ use clap_complete::engine::ArgValueCompleter;
 
 use super::act::end_pause::EndPauseArgs;
 use super::act::forget::ForgetArgs;
+use super::act::forget_server::ForgetServerArgs;
 use super::act::freeze::{FreezeArgs, FreezesArgs, ThawArgs};
 use super::act::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
 use super::act::pool::PoolArgs;
@@ -94,6 +95,8 @@ pub enum Command {
     Forget(ForgetArgs),
     /// Resume grants that the server paused after possible data loss.
     EndPause(EndPauseArgs),
+    /// Remove a retired server from the list in `health`, and clear its alert.
+    ForgetServer(ForgetServerArgs),
     /// Temporarily block new grants for a key or key prefix.
     ///
     /// Use `ticketlock thaw` to lift the freeze before it expires.
@@ -182,6 +185,7 @@ impl Command {
             | Self::Promote(PromoteArgs { connection, .. })
             | Self::Forget(ForgetArgs { connection, .. })
             | Self::EndPause(EndPauseArgs { connection, .. })
+            | Self::ForgetServer(ForgetServerArgs { connection, .. })
             | Self::Freeze(FreezeArgs { connection, .. })
             | Self::Thaw(ThawArgs { connection, .. })
             | Self::Pool(PoolArgs { connection, .. })
@@ -217,9 +221,10 @@ pub struct BackupArgs {
                   over, and the command reports whether one did."
 )]
 pub struct DrainArgs {
-    /// Exit with status 69 unless another server takes over.
+    /// Stop the server only if a standby is ready, and fail unless another server takes over.
     ///
-    /// The server stops in either case. A standby, or a server with a file or memory store, is left running.
+    /// Exits with 75, and stops nothing, if no known standby is ready. If readiness is unknown, the command warns and stops
+    /// the server. Exits with 69 if the server has stopped and no other has taken over.
     #[arg(long)]
     pub switchover: bool,
     /// Reason to record in the audit log.

@@ -1,11 +1,11 @@
-//! The `ticketlock health` subcommand, which checks the active server, and reports the role of every other endpoint and
-//! the warnings of all servers.
+//! The `ticketlock health` subcommand, which checks the active server, and reports the state of every other server and
+//! the warnings of all endpoints.
 
 use std::process::ExitCode;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use ticketlock_client::{Client, Error, ServerInfo, ServerWarning};
+use ticketlock_client::{Client, Error, ServerInfo, ServerState, ServerWarning};
 use ticketlock_input::without_secrets;
 
 use super::certificates;
@@ -15,6 +15,7 @@ use crate::cli::args::connection::{CredentialArgs, ServerArgs};
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::json::ms;
+use crate::cli::output::servers::{server_json, server_line, state_word};
 use crate::cli::output::{Format, print_json, print_line, printable, short_duration};
 use crate::cli::server::socket::SocketServer;
 
@@ -44,6 +45,17 @@ impl Report {
             Err(_) => "UNREACHABLE",
         }
     }
+
+    /// Like [`role`](Self::role), but only says `STANDBY` if the server can take over now.
+    fn state(&self) -> &'static str {
+        let answer = self.answer.as_ref().ok();
+        answer.and_then(|answer| own_state(&answer.info)).unwrap_or(self.role())
+    }
+}
+
+/// Returns the state that a server reports for itself, if it does.
+fn own_state(info: &ServerInfo) -> Option<&'static str> {
+    info.servers.first().map(|own| state_word(own.state))
 }
 
 /// Prints the state of the active server, a line for each other address, and then the warnings.
@@ -80,6 +92,9 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
             for report in &others {
                 print_line(&report_line(report))?;
             }
+            if let Some(answer) = &active.answer {
+                print_other_servers(&answer.info, &others)?;
+            }
 
             let answers = others.iter().filter_map(|report| report.answer.as_ref().ok());
             for answer in active.answer.iter().chain(answers) {
@@ -96,6 +111,35 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::from(exit::UNAVAILABLE)
     })
+}
+
+/// Prints the servers that `info` lists, except for those that already have a line as an endpoint.
+fn print_other_servers(info: &ServerInfo, endpoints: &[&Report]) -> anyhow::Result<()> {
+    for server in info.servers.iter().skip(1) {
+        let has_answered = endpoints.iter().any(|endpoint| {
+            let own = endpoint
+                .answer
+                .as_ref()
+                .ok()
+                .and_then(|answer| answer.info.servers.first());
+            own.is_some_and(|own| own.host == server.host && own.address == server.address)
+        });
+        let is_gone = matches!(server.state, ServerState::Stopped | ServerState::Missing);
+        let is_unreachable = endpoints
+            .iter()
+            .any(|endpoint| endpoint.answer.is_err() && endpoint.url == server.address);
+        if !(has_answered || (is_gone && is_unreachable)) {
+            print_line(&printable(&server_line(server)))?;
+        }
+    }
+
+    if !info.servers.is_empty() && !info.knows_servers {
+        print_line(
+            "UNKNOWN standbys: the server cannot use the status records in its database, or requires an access token to \
+             list them",
+        )?;
+    }
+    Ok(())
 }
 
 /// Prints a server's warnings, except for a grant pause, which has its own line.
@@ -167,26 +211,27 @@ fn status(active: &ActiveServer) -> &'static str {
 }
 
 fn active_line(active: &ActiveServer) -> String {
-    let status = if active.is_standby { "STANDBY" } else { status(active) };
-    match &active.answer {
-        Some(answer) => format!(
-            "{status} {} {}",
-            active.url,
-            describe(&answer.info, answer.info.partition.as_deref())
-        ),
-        None => status.to_owned(),
-    }
+    let Some(answer) = &active.answer else {
+        return status(active).to_owned();
+    };
+    let status = if active.is_standby {
+        own_state(&answer.info).unwrap_or("STANDBY")
+    } else {
+        status(active)
+    };
+    let text = describe(answer, answer.info.partition.as_deref());
+    printable(&format!("{status} {} {text}", active.url))
 }
 
 fn report_line(report: &Report) -> String {
     let text = match &report.answer {
-        Ok(answer) => describe(&answer.info, None),
+        Ok(answer) => describe(answer, None),
         Err(problem) => problem.clone(),
     };
-    printable(&format!("{} {} {text}", report.role(), report.url))
+    printable(&format!("{} {} {text}", report.state(), report.url))
 }
 
-fn describe(info: &ServerInfo, partition: Option<&str>) -> String {
+fn describe(Answer { url, info }: &Answer, partition: Option<&str>) -> String {
     let mut text = format!("{} store={}", info.version, info.store);
     if let Some(name) = partition {
         text += &format!(" partition={name}");
@@ -194,6 +239,13 @@ fn describe(info: &ServerInfo, partition: Option<&str>) -> String {
     text += &format!(" up {}", short_duration(info.uptime));
     if let Some(active_for) = info.active_for {
         text += &format!(", active for {}", short_duration(active_for));
+    }
+
+    // Behind a proxy, the URL does not tell which of several servers has answered.
+    if let [own, others @ ..] = info.servers.as_slice()
+        && others.iter().any(|other| own.address != *url || other.address == *url)
+    {
+        text += &format!(" host={}", own.host);
     }
     text
 }
@@ -218,6 +270,8 @@ fn health_json(active: &ActiveServer, reports: &[Report], findings: &[Finding]) 
         "uptime_ms": info.map(|info| ms(info.uptime)),
         "warnings": warnings,
         "endpoints": reports.iter().map(report_json).collect::<Vec<_>>(),
+        "servers": info.iter().flat_map(|info| &info.servers).map(server_json).collect::<Vec<_>>(),
+        "knows_servers": info.is_some_and(|info| info.knows_servers),
     })
 }
 
@@ -227,6 +281,7 @@ fn report_json(report: &Report) -> Value {
     json!({
         "endpoint": report.url,
         "role": report.role(),
+        "state": report.state(),
         "version": info.map(|info| &info.version),
         "uptime_ms": info.map(|info| ms(info.uptime)),
         "error": report.answer.as_ref().err(),

@@ -126,9 +126,13 @@ async fn serve(
     };
 
     let addresses = ready_line(&grpc, http.last())?;
+    let port = grpc
+        .first()
+        .map_or(Ok(0), |listener| listener.local_addr().map(|address| address.port()))?;
     let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
     let config = ServerConfig {
         page_url: Some(page.clone()),
+        host: format!("{}:{port}", host_name()),
         ..config
     };
     let server = Server::start(store, config, ids).await?;

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::scope::{self, WatchedScope};
-use super::server_info::{is_own_address, server_info};
+use super::server_info::{is_own_address, list_servers, server_info};
 use super::session::SessionResponses;
 use super::standby_gate::StandbyGate;
 use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses, stream_limits};
@@ -364,11 +364,16 @@ impl LockApi {
             Some(path) if connection.is_local() || is_own_address(connection.address()) => Some(path),
             _ => None,
         };
-        let may_know_reasons = caller_of(request).check(Permission::Inspect, "").is_ok();
-        Ok(v1::GetServerInfoResponse {
+        let caller = caller_of(request);
+        let may_know_reasons = caller.check(Permission::Inspect, "").is_ok();
+        let mut info = v1::GetServerInfoResponse {
             warnings: responses::warnings(self.service.warnings(), may_know_reasons),
             ..server_info(&self.service, admin_socket)
-        })
+        };
+        if may_know_reasons || caller.has_identity() || admin_socket.is_some() {
+            list_servers(&self.service, &mut info);
+        }
+        Ok(info)
     }
 
     fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {

@@ -9,6 +9,7 @@ use ticketlock_proto::v1;
 use crate::config::limits::{LimitValue, Limits};
 use crate::grpc::convert::responses;
 use crate::service::Service;
+use crate::store::roster::{Roster, ServerState, ServerStatus};
 
 /// Returns information about the server. `admin_socket` is the path for operators, if the client may know it.
 #[must_use]
@@ -33,12 +34,43 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         paused_for: service.paused_for().map(responses::proto_duration),
         warnings: responses::warnings(service.warnings(), may_know_reasons),
         knows_reservations: true,
+        servers: Vec::from_iter(service.own_status().map(|own| v1::ServerStatus {
+            host: String::new(),
+            ..server_status(own)
+        })),
+        knows_servers: false,
         boot_id: service.boot_id().to_vec(),
         partition: store
             .info()
             .partition()
             .map(|partition| partition.name().to_owned())
             .unwrap_or_default(),
+    }
+}
+
+/// Adds all servers of the store to `info`. Their hostnames are not for anonymous clients on the network.
+pub(super) fn list_servers(service: &Service, info: &mut v1::GetServerInfoResponse) {
+    let servers = service.own_status().into_iter().chain(service.other_servers());
+    info.servers = servers.map(server_status).collect();
+    info.knows_servers = service.roster().is_some_and(Roster::is_known);
+}
+
+fn server_status(status: ServerStatus) -> v1::ServerStatus {
+    let state = match status.state {
+        ServerState::Active => v1::ServerState::Active,
+        ServerState::Standby => v1::ServerState::Standby,
+        ServerState::Loading => v1::ServerState::Loading,
+        ServerState::NotReady => v1::ServerState::NotReady,
+        ServerState::Stopped => v1::ServerState::Stopped,
+        ServerState::Missing => v1::ServerState::Missing,
+        ServerState::Unknown => v1::ServerState::Unspecified,
+    };
+    v1::ServerStatus {
+        address: status.address,
+        host: status.host,
+        version: status.version,
+        state: state.into(),
+        report_age: status.report_age.map(responses::proto_duration),
     }
 }
 

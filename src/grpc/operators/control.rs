@@ -1,5 +1,5 @@
-//! `ControlService`: the checks that its RPCs share, and `Promote`, `Forget` and `EndPause`. The RPCs for freezes and
-//! pools are in the submodules.
+//! `ControlService`: the checks that its RPCs share, and `Promote`, `Forget`, `EndPause` and `ForgetServer`. The RPCs
+//! for freezes and pools are in the submodules.
 
 mod freezes;
 mod pools;
@@ -170,6 +170,24 @@ impl OperatorApi {
         })
     }
 
+    /// Handles `ForgetServer`. This silences an alert that concerns every key, so it needs the same permission as
+    /// `EndPause`.
+    async fn remove_server(
+        &self,
+        request: &Request<v1::ForgetServerRequest>,
+    ) -> Result<v1::ForgetServerResponse, ApiError> {
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let by = self.authorize_prefix(request, Action::Revoke, "", &fields.by)?;
+        let by = operator_text("by", &by, 0, &service.limits())?;
+        let server = operator_text("server", &fields.server, 1, &service.limits())?;
+
+        let details = json!({ "server": *server, "by": *by });
+        let operation = self.admin.audit_log.start(request, "ForgetServer", details)?;
+        let hosts = operation.finish(service.forget_server(&server).await, |hosts| json!({ "hosts": hosts }))?;
+        Ok(v1::ForgetServerResponse { hosts })
+    }
+
     /// Truncates `items` until they fit in a response, but keeps at least one.
     pub(super) fn shortened<T: Message>(&self, mut items: Vec<T>) -> Vec<T> {
         let reply_bytes_max = self.admin.service.limits().reply_bytes_max;
@@ -225,5 +243,9 @@ impl ControlService for OperatorApi {
 
     async fn end_pause(&self, request: Request<v1::EndPauseRequest>) -> CallResult<v1::EndPauseResponse> {
         self.admin.respond(self.stop_pausing(&request).await)
+    }
+
+    async fn forget_server(&self, request: Request<v1::ForgetServerRequest>) -> CallResult<v1::ForgetServerResponse> {
+        self.admin.respond(self.remove_server(&request).await)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::Reply;
 use ticketlock_core::recovery::{GrantPause, Loss};
-use ticketlock_core::types::{LockSpec, StreamId, Time};
+use ticketlock_core::types::{LockSpec, StreamId, Time, Token};
 use ticketlock_core::{Config, Recovery};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
@@ -42,14 +42,15 @@ impl Shard {
 
     async fn acquire_and_open(self: &Arc<Self>) -> Result<(), StoreError> {
         let acquired = self.context.store.acquire(self.number).await?;
-        self.open(acquired)?;
+        let Some(failover) = &self.context.failover else {
+            return self.open(acquired);
+        };
 
-        // Opening all shards of a large store occupies every worker, which delays the regular heartbeat. On a slow host,
+        // Opening the shards of a large store occupies every worker, which stops the regular heartbeats. On a slow host,
         // the journal would then be silent for long enough to cause another failover.
-        if self.context.is_shared {
-            self.context.store.heartbeat();
-        }
-        Ok(())
+        let _opening = failover.open_shard();
+        self.context.store.heartbeat();
+        self.open(acquired)
     }
 
     /// Reacquires and opens the shard after a failure. Retries with backoff until it succeeds or the service shuts
@@ -111,6 +112,7 @@ impl Shard {
             now,
             unix_time: unix_time(),
             manual_time_left: time_left_by_wall_clock,
+            on_conflict: log_conflicting_holder,
             pause: self.grant_pause(),
         };
         let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, recovery)));
@@ -400,4 +402,14 @@ fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
         );
     }
     Some(left)
+}
+
+fn log_conflicting_holder(spec: &LockSpec, token: Token) {
+    tracing::error!(
+        key = &*spec.key,
+        owner = &*spec.owner,
+        token = token.0,
+        "the store has conflicting holders of a key, so they may have run at the same time; they lose their locks, and \
+         the key is blocked until their leases have expired"
+    );
 }

@@ -9,9 +9,11 @@
 
 mod compaction;
 mod hedged_write;
+mod pages;
 mod prefixes;
 mod requests;
 mod reserve;
+mod status_table;
 mod url;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use crate::store::journal::{
     Journals, StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
+use crate::store::roster::Roster;
 use crate::store::{Logins, SharedCredentials};
 use crate::sync::{Handle, Mutex};
 use crate::system::clock::Clock;
@@ -39,6 +42,7 @@ use hedged_write::hedged_write;
 use prefixes::EtcdJournals;
 use requests::{check_version, driver_error, exists, if_permitted, is_permission_denied, no_keys, put_key, read_key};
 use reserve::Reserve;
+use status_table::ServerKeys;
 use url::ClusterUrl;
 
 /// How long to wait for a response before also sending the request to the next member.
@@ -51,8 +55,6 @@ const NEWEST: &str = "newest";
 const KUBERNETES_COMPACTION_KEY: &str = "compact_rev_key";
 /// Larger entries are split into parts of this size, because etcd limits requests to 1.5 MiB.
 const PART_BYTES_MAX: usize = 1024 * 1024;
-/// The page size for reading entries or parts.
-const READ_COUNT: i64 = 16;
 
 /// Opens the journal in an etcd cluster, creating it if necessary. `address` is the address at which clients reach this
 /// server. A caller that retries passes the same `credentials` to each attempt, so that they are loaded only once.
@@ -80,8 +82,10 @@ pub async fn open(
     // its own runtime.
     *driver.client.lock() = None;
     let properties = ("etcd", durability);
-    let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     let Database(prefixes) = database;
+    let roster = Roster::new(&address, ServerKeys(prefixes.driver(prefixes.partition())?), clock);
+    let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
+    store.set_roster(roster);
     let probe = prefixes.login_probe()?;
     let logins = store.logins(prefixes.into_credential_check()?, probe);
     Ok((store, logins))
@@ -127,6 +131,8 @@ pub struct EtcdDriver {
     compactor: Option<Compactor>,
     client: Mutex<Option<Client>>,
     appended: Mutex<Appended>,
+    /// How many entries the next read asks for.
+    page_count: Mutex<i64>,
     maintenance: Maintenance,
     reserve: Reserve,
 }
@@ -173,6 +179,7 @@ impl EtcdDriver {
             partition,
             client: Mutex::default(),
             appended: Mutex::default(),
+            page_count: Mutex::new(1),
             maintenance,
         })
     }
@@ -287,8 +294,7 @@ impl EtcdDriver {
 
     /// Returns the key of an entry, or the key prefix of its parts.
     fn key(&self, kind: KeyKind, id: EntryId) -> Vec<u8> {
-        let writer: String = id.writer.iter().map(|byte| format!("{byte:02x}")).collect();
-        (self.key_prefix_of(kind, id.number) + &writer).into()
+        (self.key_prefix_of(kind, id.number) + &id.writer_hex()).into()
     }
 
     /// Returns the operations that add an entry. For a large entry, this method first writes the parts to etcd, and the
@@ -315,29 +321,6 @@ impl EtcdDriver {
         ])
     }
 
-    /// Reassembles a large entry from its parts.
-    async fn read_parts(&self, entry_key: &[u8]) -> Result<Vec<u8>, DriverError> {
-        let entry_keys = self.keys(KeyKind::Entry);
-        let part_keys = self.keys(KeyKind::Part);
-        let id = entry_key.strip_prefix(entry_keys.as_bytes()).unwrap_or_default();
-        let start = [part_keys.as_bytes(), id].concat();
-        let mut next = [&start, &b"/"[..]].concat();
-        // `0` is the character after `/`.
-        let end = [&start, &b"0"[..]].concat();
-
-        let mut entry = Vec::new();
-        loop {
-            let parts = self.range(next, end.clone(), READ_COUNT).await?;
-            let Some(last) = parts.last() else {
-                return Ok(entry);
-            };
-            next = [&last.key, &b"\0"[..]].concat();
-            for part in parts {
-                entry.extend(part.value);
-            }
-        }
-    }
-
     /// Returns at most `limit` key-value pairs from `key` up to `range_end`. An empty `range_end` selects only `key`.
     async fn range(&self, key: Vec<u8>, range_end: Vec<u8>, limit: i64) -> Result<Vec<KeyValue>, DriverError> {
         let request = &RangeRequest {
@@ -349,33 +332,6 @@ impl EtcdDriver {
         let client = self.client()?;
         let found = client.hedged(|member| async move { member.range(request.clone()).await });
         Ok(found.await.map_err(|error| driver_error(&error))?.kvs)
-    }
-
-    /// Returns up to [`READ_COUNT`] entries, starting at entry number `from`.
-    ///
-    /// A standby reads thousands of pages, and each linearizable read would involve the leader. Committed entries never
-    /// change, so any member that has them can serve them from local state.
-    async fn read_page(&self, from: u64) -> Result<Vec<KeyValue>, DriverError> {
-        let key_of = |number| self.key_prefix_of(KeyKind::Entry, number).into_bytes();
-        // etcd visits every key in a range, whatever the limit, so end the range with the page.
-        let page_keys = key_of(from)..key_of(from.saturating_add_signed(READ_COUNT));
-
-        let revision = self.appended.lock().revision;
-        let read = |member: Client| {
-            let keys = page_keys.clone();
-            async move { member.local_range(keys, READ_COUNT, revision).await }
-        };
-        let local = self.client()?.hedged(read).await;
-        let mut page = local.map_err(|error| driver_error(&error))?.unwrap_or_default();
-        if page.is_empty() {
-            // The member may be lagging.
-            page = self.range(page_keys.start, page_keys.end, READ_COUNT).await?;
-        }
-        if page.is_empty() {
-            // The entries may have been trimmed, so find the next ones.
-            page = self.range(key_of(from), key_of(u64::MAX), READ_COUNT).await?;
-        }
-        Ok(page)
     }
 
     /// Appends an entry. `DriverError::Full` means that the entry was not written.
@@ -480,16 +436,11 @@ impl JournalDriver for EtcdDriver {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        let mut entries = Vec::new();
-        for KeyValue { key, value, .. } in self.read_page(from).await? {
-            // A large entry has an empty value, and is stored in parts.
-            if value.is_empty() {
-                entries.push(self.read_parts(&key).await?);
-            } else {
-                entries.push(value);
-            }
-        }
-        Ok(entries)
+        self.read_entries(|count| self.read_page(from, count)).await
+    }
+
+    async fn read_after(&self, last: EntryId) -> Result<Vec<Vec<u8>>, DriverError> {
+        self.read_entries(|count| self.read_page_after(last, count)).await
     }
 
     async fn trim(&self, low: u64, because: EntryId) {

@@ -76,6 +76,13 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// exist, and must come from one snapshot of the journal. A standby polls while this call is running.
     fn read(&self, from: u64) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send;
 
+    /// Returns a page of the entries that follow `last`. The page is empty unless the same snapshot contains `last`.
+    ///
+    /// A shared journal must override this, because two of its reads can reach primaries with different histories.
+    fn read_after(&self, last: EntryId) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send {
+        self.read(last.number + 1)
+    }
+
     /// Deletes the entries numbered below `low`. `because` is the entry that made them obsolete; if it does not exist,
     /// nothing is deleted. Errors are not returned, since a later call deletes the same entries.
     fn trim(&self, low: u64, because: EntryId) -> impl Future<Output = ()> + Send;
@@ -123,14 +130,6 @@ pub trait JournalDriver: Send + Sync + 'static {
 
 /// Replays the given entries, from the journal's `low` on, and describes how the result differs from a takeover's.
 pub type CompareWithColdLoad<'a> = &'a dyn Fn(&[Vec<u8>]) -> Result<(), String>;
-
-/// Returns the ID of entry `number`, or of a later entry if it has been trimmed. Returns `None` if there is neither.
-pub(super) async fn first_id_from(driver: &impl JournalDriver, number: u64) -> Result<Option<EntryId>, DriverError> {
-    let entries = driver.read(number).await?;
-    let Some(entry) = entries.first() else { return Ok(None) };
-    let (header, _) = EntryHeader::decode(entry).map_err(|error| error.in_entry(number))?;
-    Ok(Some(header.id))
-}
 
 /// An error from a [`JournalDriver`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

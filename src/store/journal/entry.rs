@@ -35,6 +35,13 @@ pub struct EntryId {
     pub writer: WriterId,
 }
 
+impl EntryId {
+    /// Returns the writer's ID as 32 hexadecimal digits.
+    pub(in crate::store) fn writer_hex(self) -> String {
+        format!("{:032x}", u128::from_be_bytes(self.writer))
+    }
+}
+
 /// Properties of a store that never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {

@@ -434,6 +434,10 @@ impl LiveRecords {
         Some(end.saturating_sub(at.active_time))
     }
 
+    pub(super) fn record_count(&self, shard: u32) -> usize {
+        self.shards.get(shard as usize).map_or(0, ShardRecords::record_count)
+    }
+
     /// Returns a copy of the records of a shard, with their elapsed times as of the current entry.
     pub(super) fn records(&self, shard: u32) -> Option<Records> {
         let age = |location: &Location| match location.times.since {

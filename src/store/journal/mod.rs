@@ -17,7 +17,7 @@
 //! | `encode`, `decode`, `record_format` | encoding and decoding |
 //! | `counters` | keeping fencing tokens increasing, even after a `backup` is restored |
 //! | `partition`, `partition_admin` | databases that contain several journals |
-//! | `rollback` | detecting that the database has lost entries |
+//! | `rollback`, `promises` | detecting that the database has lost entries, and which holders it has forgotten |
 //! | `fork` | detecting that the journal also contains the entries of another store |
 //!
 //! Invariant: an append succeeds only if it directly follows the newest entry, so two servers can never both write.
@@ -38,6 +38,7 @@ mod messages;
 mod offload;
 mod partition;
 mod partition_admin;
+mod promises;
 mod record_format;
 mod replay;
 mod roles;
@@ -61,6 +62,7 @@ use crate::store::credentials::CredentialCheck;
 use crate::store::login_probe::LoginProbe;
 use crate::store::logins::Logins;
 use crate::store::maintenance::Maintenance;
+use crate::store::roster::Roster;
 use crate::store::settings::StoredSettings;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, block_on, oneshot};
@@ -188,6 +190,7 @@ impl JournalStore {
             lost_lease_max: driver.lost_lease_max(),
             role: driver.is_shared().then(|| status.role.subscribe()),
             failover: driver.is_shared().then_some(failover),
+            roster: None,
             partition,
             settings,
         };
@@ -257,6 +260,10 @@ impl JournalStore {
     pub(super) fn logins(&mut self, check: CredentialCheck, probe: LoginProbe) -> Logins {
         self.client_certificate = check.client_certificate();
         Logins::new(check, probe, self.info.role(), self.maintenance.clone(), self.clock)
+    }
+
+    pub(super) fn set_roster(&mut self, roster: Roster) {
+        self.info.roster = Some(Arc::new(roster));
     }
 
     pub(super) fn fork_check(&self) -> ForkCheck {
@@ -345,6 +352,7 @@ impl Store for JournalStore {
         let durability = *self.durability.lock();
         let problem = status.standby.problem.lock().clone();
         let full_reason = *status.standby.full_reason.lock();
+        let caught_up_until = *status.standby.caught_up_until.lock();
         let write_obstacle = self.write_obstacle.lock().clone();
         let is_take_over = status.active.is_take_over.load(Ordering::SeqCst);
         let failing_tasks = self.maintenance.failing();
@@ -362,6 +370,8 @@ impl Store for JournalStore {
             hanging_write: times.hanging(now),
             slow_write: times.slow(now, self.info.role.is_some()),
             write_obstacle,
+            is_caught_up: now < caught_up_until,
+            has_loaded: status.has_loaded.load(Ordering::Relaxed),
             is_take_over,
             full_reason,
             failing_tasks,

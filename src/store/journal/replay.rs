@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::future::join;
 
 use super::decode::decode_page;
-use super::driver::{DriverError, JournalDriver, first_id_from};
+use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId};
 use super::live_records::LiveRecords;
 use super::offload::offload;
@@ -125,6 +125,16 @@ impl Replay {
         }
     }
 
+    /// Returns the copy and its last entry, or `None` if it is empty.
+    pub(super) async fn copy(&mut self) -> Option<(&LiveRecords, EntryId)> {
+        // A page that has failed leaves the copy empty.
+        drop(self.finish_page().await);
+        match &self.state {
+            CopyState::Reached(live, last) => Some((live, *last)),
+            _ => None,
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         matches!(self.state, CopyState::Empty)
     }
@@ -139,8 +149,10 @@ impl Replay {
         };
         let mut page = read_page(driver, next, end).await?;
         while let Some(first_entry) = page.first() {
-            if let CopyState::Reached(_, last) = self.state {
-                check_continuation(driver, last, first_entry).await?;
+            if let CopyState::Reached(_, last) = self.state
+                && !is_known_continuation(last, first_entry)
+            {
+                page = read_continuation(driver, last, end).await?;
             }
             let first = next;
             next += page.len() as u64;
@@ -228,23 +240,29 @@ async fn read_page(driver: &impl JournalDriver, from: u64, end: u64) -> Result<V
     Ok(page)
 }
 
-/// Fails unless `next_entry`, which a later read has returned, belongs to the same history as the entry `last`.
+/// Returns true if `next_entry`, which a later read has returned, must belong to the same history as the entry `last`.
 ///
 /// A writer's ID is new at each takeover, and it only appends after its own previous entry, so equal IDs prove this.
-/// Another writer may have followed a different entry with the same number, unless `last` is still in the journal now.
-async fn check_continuation(driver: &impl JournalDriver, last: EntryId, next_entry: &[u8]) -> Result<(), DriverError> {
+/// Another writer may have followed a different entry with the same number.
+fn is_known_continuation(last: EntryId, next_entry: &[u8]) -> bool {
     // The replay reports an unreadable header.
     let Ok((next, _)) = EntryHeader::decode(next_entry) else {
-        return Ok(());
+        return true;
     };
     // All histories of a store have the same entry 0, which can be as large as a backup.
-    if next.id.writer == last.writer || last.number == 0 {
-        return Ok(());
+    next.id.writer == last.writer || last.number == 0
+}
+
+/// Returns some of the entries after `last` and up to `end`, from a snapshot that also contains `last`.
+///
+/// Invariant: no proof spans two reads, because they can reach primaries with different histories.
+async fn read_continuation(driver: &impl JournalDriver, last: EntryId, end: u64) -> Result<Vec<Vec<u8>>, DriverError> {
+    let mut page = driver.read_after(last).await?;
+    if page.is_empty() {
+        return Err(replaced(last.number));
     }
-    if first_id_from(driver, last.number).await? == Some(last) {
-        return Ok(());
-    }
-    Err(replaced(last.number))
+    page.truncate(usize::try_from(end - last.number).unwrap_or(usize::MAX));
+    Ok(page)
 }
 
 fn replaced(number: u64) -> DriverError {

@@ -2,31 +2,27 @@
 //! grants afterwards (J9).
 //!
 //! Invariant: a server that knows of a rollback grants nothing while a client may still rely on a lease or lock delay
-//! that this server committed and that is missing from the journal, unless the journal records that an operator ended
-//! the pause. The server writes the pause's deadline into its entries, so the next active server waits for the
-//! remainder. See `design/pausing-after-a-rollback.md` for the rationale.
+//! that this server committed or read and that is missing from the journal, unless an operator has ended the pause, or
+//! another server has taken over before a standby. The server writes the pause's deadline into its entries, so the next
+//! active server waits for the remainder. See `design/pausing-after-a-rollback.md` for the rationale.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{ActivePeriod, DelayRecord, HoldRecord, TicketRecord};
-use ticketlock_core::types::{OnDisconnect, Time, Token};
+use ticketlock_core::types::Time;
 
-use super::driver::{JournalDriver, first_id_from};
+use super::driver::{DriverError, JournalDriver};
 use super::entry::{DOUBT_ENDED, EntryHeader, EntryId};
 use super::live_records::LiveRecords;
+use super::promises::{Promises, log_unexpired, longest_of, promises_in, report_forgotten};
 use super::status::WriterStatus;
 use super::writer::FAILOVER_TIMEOUT;
 use crate::sync::Ordering;
 use crate::system::clock::Clock;
 
-/// The grant pause if the lost leases are unknown, which assumes the default TTL. That is the case after a restore, and
-/// after a rollback that this server observed as a standby, because a standby does not keep the lost records.
+/// The grant pause for lost leases that are unknown, which assumes the default TTL. That is the case after a restore, and
+/// after a rollback that this server observed as a standby, because it may not have read the last of the lost entries.
 pub(super) const UNKNOWN_LEASES_PAUSE: Duration = Duration::from_secs(30);
-/// Bound: how many holders of lost locks are logged, because the writer cannot append entries while it is logging.
-const LOGGED_HOLDERS_MAX: usize = 1_000;
 
 /// Tracks which entries the journal must contain while this server is a standby, and sets the grant pause at its takeover.
 pub(super) struct RollbackDetector {
@@ -59,12 +55,11 @@ impl RollbackDetector {
     /// Saves the last committed entry and the holds and delays in `live`, to compare them with the journal later.
     pub(super) fn after_step_down(pause: PauseRecorder, last_entry: EntryId, live: &LiveRecords) -> Self {
         let promises = promises_in(live);
-        let longest = promises.values().map(|promise| promise.terms.length).max();
         let stopped_at = pause.clock.now();
         let committed = CommittedState {
             last_entry,
             stopped_at,
-            promises_end: stopped_at.after(longest.unwrap_or_default()),
+            promises_end: stopped_at.after(longest_of(&promises)),
             promises,
             is_lost: false,
         };
@@ -96,22 +91,22 @@ impl RollbackDetector {
         }
 
         // Another server has taken over. Entry numbers alone do not show whether it continued from our last entry or
-        // from an earlier one, so read the entry with our last number.
+        // from an earlier one.
         let mut found = None;
-        let read = async { found = first_id_from(driver, own.number).await.ok().flatten() };
+        let read = async { found = find_succession(driver, own).await.ok().flatten() };
         self.clock
             .run_until(self.clock.now().after(FAILOVER_TIMEOUT), read)
             .await;
         match found {
-            Some(found) if found.number == own.number && found != own => {
+            Some(Succession::Lost) => {
                 committed.report_loss(&self.status);
                 self.pause_entry = None;
             }
-            Some(_) => {
+            Some(Succession::Continued) => {
                 tracing::warn!("another server took over; no data loss was detected");
                 self.committed = None;
             }
-            // The read failed or timed out. The next poll retries it.
+            // The reads failed, timed out or reached a former primary. The next poll retries them.
             None => {}
         }
     }
@@ -121,6 +116,11 @@ impl RollbackDetector {
     pub(super) fn is_takeover_urgent(&self, newest: EntryId) -> bool {
         let Some(committed) = &self.committed else { return false };
         committed.is_missing_at(newest) && self.clock.now() < committed.promises_end
+    }
+
+    /// Returns true if the journal appears to have lost entries that this server has committed or polled.
+    pub(super) fn has_seen_rollback(&self, newest: EntryId) -> bool {
+        self.is_takeover_urgent(newest) || newest.number < self.reached
     }
 
     /// Logs the holders that this server had when it stepped down, and that may still be running. Call this when the
@@ -133,7 +133,7 @@ impl RollbackDetector {
 
     /// Sets the grant pause after a takeover. The takeover appended an entry directly after `before`, which proves that
     /// `before` was the newest entry and not a stale read.
-    pub(super) fn decide_pause(mut self, before: &EntryHeader, loaded: &LiveRecords) {
+    pub(super) fn decide_pause(mut self, before: &EntryHeader, loaded: &LiveRecords, lost_copy: Option<LostCopy>) {
         let now = self.clock.now();
         // If another server has inherited our pause, only the journal shows whether an operator has ended it since.
         let is_passed_on = self.pause_entry.is_some() && self.committed.is_none();
@@ -141,15 +141,19 @@ impl RollbackDetector {
         let for_new_rollback = match self.committed.take() {
             Some(mut committed) if committed.is_missing_at(before.id) => {
                 committed.report_loss(&self.status);
-                committed.pause_end(loaded)
+                let longest = report_forgotten(&committed.promises, loaded);
+                longest.map(|longest| committed.stopped_at.after(longest))
             }
-            None if before.id.number < self.reached => {
-                report_loss(&self.status, self.reached);
+            None if before.id.number < self.reached || lost_copy.is_some() => {
+                let last_read = lost_copy.as_ref().map_or(0, |copy| copy.last_entry.number);
+                report_loss(&self.status, self.reached.max(last_read));
                 tracing::warn!(
-                    "cannot list the holders of lost locks because this server was a standby; a lost lock whose lease \
-                     outlasts the grant pause may be granted to a second holder"
+                    "this server was a standby and may not have read the last of the lost entries; a lock from those \
+                     entries is not logged as forgotten, and can get a second holder if its lease outlasts the grant pause"
                 );
-                Some(now.after(UNKNOWN_LEASES_PAUSE))
+                // The former active server may have renewed these leases after the standby's last read.
+                let longest = lost_copy.and_then(|copy| report_forgotten(&copy.promises, loaded));
+                Some(now.after(UNKNOWN_LEASES_PAUSE.max(longest.unwrap_or_default())))
             }
             _ => None,
         };
@@ -247,7 +251,7 @@ impl CommittedState {
     /// Returns true if `last_entry` is missing from a journal whose newest entry is `newest`, or was already proven
     /// lost.
     fn is_missing_at(&self, newest: EntryId) -> bool {
-        self.is_lost || (newest.number <= self.last_entry.number && newest != self.last_entry)
+        self.is_lost || is_missing(self.last_entry, newest)
     }
 
     fn report_loss(&mut self, status: &WriterStatus) {
@@ -256,156 +260,68 @@ impl CommittedState {
             report_loss(status, self.last_entry.number);
         }
     }
+}
 
-    /// Compares the snapshot with the `loaded` journal, logs the holds and delays that were lost or shortened, and
-    /// returns when the last of them expires. Returns `None` if the lost entries changed no hold or delay, in which
-    /// case none is in doubt either.
-    fn pause_end(&self, loaded: &LiveRecords) -> Option<Time> {
-        let stored = promises_in(loaded);
-        let mut has_changed = stored.len() != self.promises.len();
-        let mut forgotten = Vec::new();
-        let mut longest = Duration::ZERO;
-        for (hold, promise) in &self.promises {
-            let kept = stored.get(hold).map(|kept| &kept.terms);
-            if kept == Some(&promise.terms) {
-                continue;
-            }
-            has_changed = true;
-            if !promise.work_time.is_zero() && !kept.is_some_and(|kept| promise.is_covered_by(kept)) {
-                longest = longest.max(promise.work_time);
-                forgotten.push((hold, promise));
-            }
-        }
-        if !has_changed {
-            return None;
-        }
+/// The holds in a standby's copy of the records when the journal no longer had the copy's last entry.
+pub(super) struct LostCopy {
+    last_entry: EntryId,
+    /// The number of the journal's newest entry at that time.
+    rolled_back_to: u64,
+    promises: Promises,
+}
 
-        log_forgotten(forgotten);
-        Some(self.stopped_at.after(longest))
+impl LostCopy {
+    /// Returns `None` unless the journal whose newest entry is `newest` has lost the copy's `last_entry`.
+    pub(super) fn of(live: &LiveRecords, last_entry: EntryId, newest: EntryId) -> Option<Self> {
+        is_missing(last_entry, newest).then(|| Self {
+            last_entry,
+            rolled_back_to: newest.number,
+            promises: promises_in(live),
+        })
+    }
+
+    /// Returns true if the loss was only a stale read, or if another server has taken over since. That server has
+    /// already paused grants or made new ones.
+    pub(super) fn is_obsolete_at(&self, newest: EntryId) -> bool {
+        let has_new_writer = newest.number > self.rolled_back_to && newest.writer != self.last_entry.writer;
+        has_new_writer || !is_missing(self.last_entry, newest)
     }
 }
 
-/// Identifies a hold by its key and fencing token.
-type HoldId = (Arc<str>, Token);
-/// The holds and delays in a journal.
-type Promises = BTreeMap<HoldId, Promise>;
-
-/// A hold, or the lock delay or `min_hold` after it: a period for which the server promised to block conflicting
-/// requests.
-struct Promise {
-    owner: Arc<str>,
-    /// How long the owner may stay in its critical section without a renewal. Excludes `min_hold`, during which no
-    /// critical section runs.
-    work_time: Duration,
-    terms: PromiseTerms,
+/// Returns true if a journal whose newest entry is `newest` cannot contain `entry`.
+fn is_missing(entry: EntryId, newest: EntryId) -> bool {
+    newest.number <= entry.number && newest != entry
 }
 
-/// The properties that determine how long a hold or delay blocks other requests after a recovery.
-#[derive(PartialEq)]
-struct PromiseTerms {
-    /// How long the key stays blocked without a renewal.
-    length: Duration,
-    /// The active period in which the client was last seen or the delay started. A recovery deducts later periods from
-    /// `length` (T4).
-    period: ActivePeriod,
-    /// The number of claims that must be unlocked to release the lock.
-    claims: usize,
-    /// True for an unacknowledged grant, which a recovery withdraws early unless it is in doubt.
-    is_unacked: bool,
+/// What became of a server's last committed entry after another server has taken over.
+enum Succession {
+    /// Another server has continued from that entry, or it has been trimmed.
+    Continued,
+    Lost,
 }
 
-impl Promise {
-    fn of_hold(ticket: &TicketRecord, hold: &HoldRecord) -> Self {
-        let mut lease = ticket.ttl.max(hold.longest_lease);
-        for claim in &ticket.claims {
-            if let OnDisconnect::Grace(grace) = claim.spec.on_disconnect {
-                lease = lease.max(grace);
-            }
-        }
-        let length = lease + ticket.spec.lock_delay;
-        Self {
-            owner: Arc::clone(&ticket.spec.owner),
-            work_time: length,
-            terms: PromiseTerms {
-                length,
-                period: ticket.seen_in,
-                claims: ticket.claims.len(),
-                is_unacked: hold.unacked,
-            },
+/// Finds out whether another server has continued from `own`. Returns `None` if the reads do not show it.
+///
+/// Each conclusion rests on one snapshot. That a read finds `own` proves nothing about the other server, because the read
+/// may have reached a former primary.
+async fn find_succession(driver: &impl JournalDriver, own: EntryId) -> Result<Option<Succession>, DriverError> {
+    // Skip this server's later entries, whose outcome it has never learned.
+    let mut last = own;
+    while let Some(entry) = driver.read_after(last).await?.last() {
+        last = EntryHeader::decode(entry)?.0.id;
+        if last.writer != own.writer {
+            return Ok(Some(Succession::Continued));
         }
     }
 
-    fn of_delay(delay: &DelayRecord, work_time: Duration) -> Self {
-        Self {
-            owner: Arc::clone(&delay.owner),
-            work_time,
-            terms: PromiseTerms {
-                length: delay.duration,
-                period: delay.started_in,
-                claims: 0,
-                is_unacked: false,
-            },
-        }
-    }
-
-    fn is_covered_by(&self, kept: &PromiseTerms) -> bool {
-        kept.length >= self.work_time && kept.period >= self.terms.period && kept.claims >= self.terms.claims
-    }
-}
-
-/// Collects the committed holds and the delays. Manual holds are excluded, because they have no lease for a pause to
-/// wait out.
-fn promises_in(live: &LiveRecords) -> Promises {
-    let mut promises = Promises::new();
-    for ticket in live.committed_tickets() {
-        if let Some(hold) = &ticket.hold
-            && !ticket.spec.is_manual
-        {
-            promises.insert(
-                (Arc::clone(&ticket.spec.key), hold.token),
-                Promise::of_hold(ticket, hold),
-            );
-        }
-    }
-    for (delay, work_time) in live.delays() {
-        promises.insert(
-            (Arc::clone(&delay.key), delay.token),
-            Promise::of_delay(delay, work_time),
-        );
-    }
-    promises
-}
-
-/// Logs the holders in an active server's records. Call this when the journal has been replaced with another store.
-pub(super) fn log_holders(live: &LiveRecords) {
-    log_unexpired(&promises_in(live), Duration::ZERO);
-}
-
-/// Logs the holders that may still be running after `elapsed` without a renewal.
-fn log_unexpired(promises: &Promises, elapsed: Duration) {
-    let unexpired = promises.iter().filter(|(_, promise)| promise.work_time > elapsed);
-    log_forgotten(unexpired.collect());
-}
-
-/// Logs the holders of lost locks, which an operator must stop, longest `work_time` first.
-fn log_forgotten(mut forgotten: Vec<(&HoldId, &Promise)>) {
-    forgotten.sort_by_key(|(_, promise)| Reverse(promise.work_time));
-    for ((key, token), promise) in forgotten.iter().take(LOGGED_HOLDERS_MAX) {
-        tracing::warn!(
-            key = &**key,
-            owner = &*promise.owner,
-            token = token.0,
-            duration = ?promise.work_time,
-            "a forgotten holder may still be at work"
-        );
-    }
-    if let Some((_, longest)) = forgotten.get(LOGGED_HOLDERS_MAX) {
-        tracing::warn!(
-            holders = forgotten.len() - LOGGED_HOLDERS_MAX,
-            duration = ?longest.work_time,
-            "additional forgotten holders are not listed; they may still be at work for the logged duration"
-        );
-    }
+    let page = driver.read(own.number).await?;
+    let Some(entry) = page.first() else { return Ok(None) };
+    let found = EntryHeader::decode(entry)?.0.id;
+    Ok(if found.number > own.number {
+        Some(Succession::Continued)
+    } else {
+        (found != own).then_some(Succession::Lost)
+    })
 }
 
 fn report_loss(status: &WriterStatus, last_lost_entry: u64) {

@@ -15,6 +15,8 @@ pub(super) struct WriterStatus {
     /// True once the writer has exited.
     pub(super) ended: watch::Sender<bool>,
     pub(super) write_times: Mutex<WriteTimes>,
+    /// True once this server has caught up with a shared journal, or has been active on it.
+    pub(super) has_loaded: AtomicBool,
     /// True if there is no space for new locks.
     is_full: AtomicBool,
     /// The number of rollbacks that this server has detected.
@@ -26,7 +28,7 @@ pub(super) struct WriterStatus {
     pub(super) is_restore_pause: AtomicBool,
 }
 
-/// Why a standby cannot become active. Empty while this server is active.
+/// Whether a standby can become active. Empty while this server is active.
 #[derive(Default)]
 pub(super) struct StandbyStatus {
     /// The error from the latest attempt to access the journal, if it failed.
@@ -34,6 +36,8 @@ pub(super) struct StandbyStatus {
     /// Why the database is full. Set when a write fails for lack of space and leaves this server a standby, and cleared
     /// once any server writes again.
     pub(super) full_reason: Mutex<Option<&'static str>>,
+    /// Until when the standby counts as caught up, unless it reaches a later entry first.
+    pub(super) caught_up_until: Mutex<Time>,
 }
 
 /// The figures of the active role. They keep their last values after a step-down.
@@ -58,6 +62,7 @@ impl WriterStatus {
             failure: watch::Sender::new(None),
             ended: watch::Sender::new(false),
             write_times: Mutex::default(),
+            has_loaded: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             rollbacks: AtomicU64::new(0),
             pause_end: Mutex::default(),
@@ -72,6 +77,14 @@ impl WriterStatus {
             *current = role;
             is_modified
         });
+    }
+
+    /// Publishes that a standby has taken over and loaded the journal.
+    pub(super) fn become_active(&self) {
+        self.set_full_reason(None);
+        *self.standby.caught_up_until.lock() = Time::default();
+        self.has_loaded.store(true, Ordering::Relaxed);
+        self.set_role(Role::Active);
     }
 
     /// Records whether the database is too full for any server to be active. Returns true if the value changed.

@@ -18,6 +18,8 @@ use crate::system::random::IdSource;
 /// The active server steps down if it cannot commit an entry for this long. A standby takes over once the journal has
 /// been idle for this long.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the writer appends an empty entry while its server loads a shared journal or opens its shards.
+pub(super) const LOADING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Properties of a journal store that depend on the driver or on the server.
 #[derive(Clone)]

@@ -7,6 +7,7 @@
 mod connection;
 mod durability;
 mod errors;
+mod status_table;
 mod tables;
 
 use std::collections::VecDeque;
@@ -23,13 +24,15 @@ use crate::store::journal::{
     StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
+use crate::store::roster::Roster;
 use crate::store::{Logins, Role, SharedCredentials, Store as _};
-use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
+use crate::sync::{AsyncMutex, AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning, table_name};
 use durability::DurabilityCheck;
 use errors::{creation_error, driver_error, read_error, timed_out};
+use status_table::ServersTable;
 use tables::Tables;
 
 /// How many leading bytes of an entry are fetched to decode its header.
@@ -81,9 +84,14 @@ pub async fn open(
     let mut observer = new_driver()?;
     observer.maintenance = driver.maintenance();
     let properties = ("postgres", observer.durability().await?);
+    let has_transaction_pooler = Arc::clone(&observer.has_transaction_pooler);
+    let observer = Arc::new(AsyncMutex::new(observer));
+    let roster = Roster::new(&address, ServersTable(Arc::clone(&observer)), clock);
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
-    store.has_transaction_pooler = Arc::clone(&observer.has_transaction_pooler);
-    Handle::current().spawn(observer.monitor(Arc::downgrade(&store.durability), store.fork_check(), clock));
+    store.has_transaction_pooler = has_transaction_pooler;
+    store.set_roster(roster);
+    let durability = Arc::downgrade(&store.durability);
+    Handle::current().spawn(PostgresDriver::monitor(observer, durability, store.fork_check(), clock));
     if let Some(role) = store.info().role() {
         let obstacle = Arc::downgrade(&store.write_obstacle);
         Handle::current().spawn(new_driver()?.monitor_write_access(obstacle, role, clock));
@@ -223,20 +231,26 @@ impl PostgresDriver {
 
     /// Until the store is dropped, periodically checks for a forked journal, and refreshes the reported durability
     /// because replicas come and go.
-    async fn monitor(self, reported: Weak<Mutex<&'static str>>, fork_check: ForkCheck, clock: Clock) {
+    async fn monitor(
+        observer: Arc<AsyncMutex<Self>>,
+        reported: Weak<Mutex<&'static str>>,
+        fork_check: ForkCheck,
+        clock: Clock,
+    ) {
         while reported.strong_count() > 0 {
             clock.sleep(DURABILITY_INTERVAL).await;
+            let driver = observer.lock().await;
             let check = async {
                 // Order: look for a fork first, because the durability check keeps failing if the user lacks a privilege.
                 if fork_check.is_needed() {
-                    self.report_newest_entry(&fork_check).await?;
+                    driver.report_newest_entry(&fork_check).await?;
                 }
-                self.durability().await
+                driver.durability().await
             };
             let checked = tokio::time::timeout(START_TIMEOUT, check).await;
             let checked = checked.unwrap_or_else(|_| Err(timed_out()));
             let result = checked.as_ref().map(drop);
-            self.maintenance.record(MaintenanceTask::ReplicationCheck, result);
+            driver.maintenance.record(MaintenanceTask::ReplicationCheck, result);
             let Ok(durability) = checked else { continue };
 
             let Some(reported) = reported.upgrade() else { return };
@@ -317,6 +331,18 @@ impl PostgresDriver {
             self.database.store.learn(&entry);
         }
         Ok(entry)
+    }
+
+    /// Returns the first entries that meet `condition`, whose parameter `$1` is `number`.
+    async fn read_page(&self, condition: &str, number: u64) -> Result<Vec<Vec<u8>>, DriverError> {
+        // `octet_length` does not fetch the data of a large entry.
+        let page = format!(
+            "(select number, data, sum(octet_length(data)) over (order by number) - octet_length(data) as bytes_before \
+             from {} where {condition} order by number limit {READ_COUNT}) as page \
+             where bytes_before < {READ_BYTES} order by number",
+            self.table
+        );
+        self.query("data", &page, number, READ_TIMEOUT).await
     }
 
     /// Takes an idle read connection, or opens a new one. The caller must put it back in `reads` after a success.
@@ -499,14 +525,12 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        // `octet_length` does not fetch the data of a large entry.
-        let page = format!(
-            "(select number, data, sum(octet_length(data)) over (order by number) - octet_length(data) as bytes_before \
-             from {} where number >= $1 order by number limit {READ_COUNT}) as page \
-             where bytes_before < {READ_BYTES} order by number",
-            self.table
-        );
-        self.query("data", &page, from, READ_TIMEOUT).await
+        self.read_page("number >= $1", from).await
+    }
+
+    async fn read_after(&self, last: EntryId) -> Result<Vec<Vec<u8>>, DriverError> {
+        let condition = format!("number > $1 and {}", entry_exists(&self.table, last));
+        self.read_page(&condition, last.number).await
     }
 
     async fn trim(&self, low: u64, because: EntryId) {
@@ -530,17 +554,21 @@ impl JournalDriver for PostgresDriver {
     }
 }
 
+/// Returns the SQL condition that `table` contains the entry `id`.
+fn entry_exists(table: &str, id: EntryId) -> String {
+    let number = id.number;
+    let writer = id.writer_hex();
+    format!("exists (select from {table} where number = {number} and writer = E'\\\\x{writer}')")
+}
+
 /// Deletes the entries below `low`, provided that the entry `because` exists.
 async fn delete_entries(connection: &Connection, table: &str, low: u64, because: EntryId) -> Result<(), DriverError> {
     // Commit asynchronously: losing a deletion is harmless, whereas a slow commit would make the next read on this
     // connection time out. Both statements are sent in one message, so they run in one transaction. Unlike
     // `set_config`, `set` needs no privilege.
-    let number = because.number;
-    let writer: String = because.writer.iter().map(|byte| format!("{byte:02x}")).collect();
-    let statements = format!(
-        "set local synchronous_commit = off; delete from {table} where number < {low} \
-         and exists (select from {table} where number = {number} and writer = E'\\\\x{writer}')"
-    );
+    let exists = entry_exists(table, because);
+    let statements =
+        format!("set local synchronous_commit = off; delete from {table} where number < {low} and {exists}");
     let results = connection.client.simple_query(&statements).await;
 
     // Check the row count, because a delete can skip rows without an error, for example under row-level security.

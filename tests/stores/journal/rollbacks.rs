@@ -8,7 +8,7 @@ use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock};
 use ticketlock_core::types::{LockSpec, Token};
 use tokio::time::{Instant, sleep};
 
-use super::{AppendFault, TestJournal, acquire};
+use super::{AppendFault, ReadFault, TestJournal, acquire};
 
 const SECOND: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_secs(100);
@@ -315,6 +315,58 @@ async fn a_standby_that_has_seen_the_lost_entries_pauses() {
     assert_eq!(standby.store().status().rollbacks, 1);
 }
 
+/// Returns a standby that has read a grant of `lease`, which the database has then lost together with the active server.
+async fn standby_after_lost_grant(lease: Duration) -> Service {
+    let site = Site::start().await;
+    let standby = site.journal.start_service(2).await;
+    take(&site.service, "k", lease).await.expect("free");
+    sleep(SECOND / 2).await;
+    site.service.store().close().await;
+    site.fail_over();
+    standby
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_pauses_for_the_lost_leases_that_it_has_read() {
+    for (lease, pause) in [(600 * SECOND, 600 * SECOND), (SECOND, 30 * SECOND)] {
+        let standby = standby_after_lost_grant(lease).await;
+        check_pause(&standby, Instant::now() + pause).await;
+        assert_eq!(standby.store().status().rollbacks, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_forgets_lost_leases_once_another_server_has_taken_over() {
+    let site = Site::start().await;
+    let standby = site.journal.start_service(2).await;
+    take(&site.service, "k", HOUR).await.expect("free");
+    // The new history stays shorter than the lost one.
+    sleep(LEASE).await;
+    site.fail_over();
+
+    sleep(TAKE_OVER).await;
+    site.service.store().end_pause().await.expect("it has taken over again");
+    site.service.store().close().await;
+    check_pause(&standby, Instant::now()).await;
+    assert_eq!(standby.store().status().rollbacks, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reload_after_a_stale_read_is_no_rollback() {
+    let site = Site::start().await;
+    let standby = site.journal.start_service(2).await;
+    let token = take(&site.service, "k", HOUR).await.expect("free");
+    sleep(SECOND).await;
+    site.journal.state().outdated = Some(site.replicated_entries - 1);
+    sleep(SECOND).await;
+    site.journal.state().outdated = None;
+
+    unlock(&site.service, "k", token).await;
+    site.service.store().close().await;
+    check_pause(&standby, Instant::now()).await;
+    assert_eq!(standby.store().status().rollbacks, 0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_server_replaces_one_that_does_not_know_of_the_rollback() {
     let site = Site::start().await;
@@ -329,7 +381,11 @@ async fn a_server_replaces_one_that_does_not_know_of_the_rollback() {
     for number in 0..50 {
         take(&other, &format!("other/{number}"), SECOND).await.expect("free");
     }
-    site.journal.state().entries = replica.state().entries.clone();
+    let new_entries = replica.state().entries.clone();
+    let former_entries = std::mem::replace(&mut site.journal.state().entries, new_entries);
+    // Its first reads still find its own entries, on the former primary.
+    site.journal.state().former_entries = former_entries;
+    site.journal.state().read_faults = [ReadFault::FormerPrimary; 2].into();
 
     sleep(SECOND).await;
     assert!(site.service.ready().is_ok(), "it does not wait for silence");

@@ -159,6 +159,50 @@ async fn two_histories_are_never_spliced() {
     }
 }
 
+/// Goal: the standby's connections lead to two primaries with different histories, in every order.
+#[tokio::test(start_paused = true)]
+async fn reads_from_two_primaries_are_never_spliced() {
+    for pattern in 0..16 {
+        let journal = TestJournal::new(true);
+        let active = Server::start(&journal, 1).await;
+        active.add(1).await;
+        let replica = copy_of(&journal);
+        let other = Server::start(&replica, 3).await;
+        for _ in 0..10 {
+            other.add(3).await;
+        }
+
+        let standby = journal.start_server(2).await;
+        active.add(2).await;
+        sleep(SECOND).await;
+        let former_entries = journal.state().entries.clone();
+        journal.state().former_entries = former_entries;
+        replace(&journal, &replica);
+        let fault = |read: u8| match pattern >> read & 1 {
+            0 => ReadFault::None,
+            _ => ReadFault::FormerPrimary,
+        };
+        journal.state().read_faults = (0..4).map(fault).collect();
+        check_records(&standby, &[1, 3]).await;
+    }
+}
+
+/// Goal: the check of a new writer makes progress if an entry fills a whole page, and never reads entry 0 again.
+#[tokio::test(start_paused = true)]
+async fn a_cold_load_follows_a_writer_change_after_an_oversized_entry() {
+    let journal = TestJournal::new(true);
+    let first = Server::start(&journal, 1).await;
+    first.put(1, &"k".repeat(2_000_000)).await;
+    let second = Server::start(&journal, 2).await;
+    second.add(2).await;
+    second.store.close().await;
+
+    journal.state().page_entries = Some(1);
+    journal.state().reads.clear();
+    check_records(&journal.start_server(3).await, &[1, 2]).await;
+    assert_eq!(journal.state().reads.iter().filter(|from| **from == 0).count(), 1);
+}
+
 /// Goal: a standby has begun to load at `low`, and a rollback then undoes the compaction that had raised it.
 #[tokio::test(start_paused = true)]
 async fn a_rollback_that_lowers_low_causes_a_reload() {

@@ -44,6 +44,15 @@ pub async fn check_driver(driver: &impl JournalDriver) -> Result<(), String> {
     if read.iter().ne([&long, &short]) {
         return Err("read: the entries differ from those that were appended".to_owned());
     }
+    let after_long = retry_unknown(|| driver.read_after(one)).await;
+    check("read after a long entry", &after_long, &Ok(vec![short.clone()]))?;
+    for (name, last) in [
+        ("the newest entry", two),
+        ("an entry of another history", next(zero.id, 2)),
+    ] {
+        let page = retry_unknown(|| driver.read_after(last)).await;
+        check(&format!("read after {name}"), &page, &Ok(Vec::new()))?;
+    }
     let newest = retry_unknown(|| driver.newest()).await.map(|header| header.id);
     check("the ID of the newest entry", &newest, &Ok(two))?;
 

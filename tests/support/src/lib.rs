@@ -40,6 +40,7 @@ pub mod programs;
 pub mod proxy;
 #[cfg(feature = "server")]
 pub mod server;
+pub mod slow_link;
 pub mod small_disk;
 #[cfg(feature = "server")]
 pub mod store_contract;

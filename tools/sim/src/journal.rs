@@ -1,5 +1,5 @@
-//! The simulated journal of one or more servers. It outlives their processes. It can be slow, full or unreachable, fail, or
-//! lose entries. It compares the records of each takeover with a cold load (J12).
+//! The simulated journal of one or more servers. It outlives their processes. It can be slow, full or unreachable, fail, lose
+//! entries, or answer successive reads from different histories. It compares the records of each takeover with a cold load (J12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +16,13 @@ use crate::tally::{Event, count};
 
 /// The store ID, number and writer of an entry.
 type EntryKey = ([u8; 16], u64, [u8; 16]);
+/// The entries of one history by number.
+type Entries = BTreeMap<u64, (EntryId, Vec<u8>)>;
 
 /// The entries, and the current faults.
 #[derive(Debug, Default)]
 pub struct JournalState {
-    entries: BTreeMap<u64, (EntryId, Vec<u8>)>,
+    entries: Entries,
     /// Each entry that was ever written, with the ID of its predecessor.
     archive: BTreeMap<EntryKey, (EntryId, Vec<u8>)>,
     /// The last entry number that each standby has read.
@@ -29,6 +31,10 @@ pub struct JournalState {
     pub blind: BTreeSet<u32>,
     /// The servers whose reads of entries hang, while their polls succeed.
     pub stalled: BTreeSet<u32>,
+    /// The entries of the former primary after [`JournalState::fork`].
+    former_entries: Entries,
+    /// For each server, how many more of its reads may reach the former primary.
+    split_reads: BTreeMap<u32, u64>,
     /// The number of entries until the power fails.
     pub entries_until_power_loss: Option<u64>,
     /// True if the next entry cannot be written.
@@ -96,10 +102,18 @@ impl JournalState {
         newest.id.number
     }
 
+    /// Keeps the current history on a former primary, which answers some of the next reads of `servers`. Call this before
+    /// [`roll_back`](Self::roll_back).
+    pub fn fork(&mut self, servers: impl Iterator<Item = u32>, random: &Random) {
+        self.former_entries = self.entries.clone();
+        self.split_reads = servers.map(|server| (server, random.below(5))).collect();
+    }
+
     /// Replaces the journal with a new one, although servers may be running.
     pub fn restore(&mut self, first_entry: &[u8]) {
         self.entries.clear();
         self.read_up_to.clear();
+        self.split_reads.clear();
         self.insert(EntryId::default(), first_entry.to_vec(), EntryId::default());
     }
 
@@ -115,7 +129,7 @@ impl JournalState {
     }
 
     /// Returns the entries from `newest.low` to `newest`, even if they have been trimmed or lost since.
-    fn journal_at(&self, newest: &EntryHeader) -> BTreeMap<u64, (EntryId, Vec<u8>)> {
+    fn journal_at(&self, newest: &EntryHeader) -> Entries {
         let mut entries = BTreeMap::new();
         let mut id = newest.id;
         for number in (newest.low..=newest.id.number).rev() {
@@ -277,6 +291,48 @@ impl SimJournal {
         Ok(())
     }
 
+    /// Returns a page from entry number `from` on. It is empty if the primary that answers lacks the entry `required`.
+    async fn read_page(&self, from: u64, required: Option<EntryId>) -> Result<Vec<Vec<u8>>, DriverError> {
+        let mut page_entries = usize::MAX;
+        if self.is_shared {
+            page_entries = 1 << self.random.below(10);
+            tokio::time::sleep(self.random.duration_below(Duration::from_millis(4))).await;
+        }
+        while self.state().stalled.contains(&self.server) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        self.check_readable()?;
+
+        let mut state = self.state();
+        let mut is_former = false;
+        if let Some(left @ 1..) = state.split_reads.get_mut(&self.server) {
+            *left -= 1;
+            is_former = self.random.below(2) == 0;
+        }
+        let entries = if is_former {
+            count(Event::FormerPrimaryRead);
+            &state.former_entries
+        } else {
+            &state.entries
+        };
+        if required.is_some_and(|id| entries.get(&id.number).is_none_or(|(found, _)| *found != id)) {
+            return Ok(Vec::new());
+        }
+        let page = Vec::from_iter(entries.range(from..).take(page_entries).map(|(_, entry)| entry.clone()));
+
+        // The assignment of partitions has no active periods, and nobody tails it.
+        if let (Some((first, entry)), Some((last, _))) = (page.first(), page.last())
+            && !header_of(entry).periods.is_empty()
+        {
+            let read_up_to = state.read_up_to.entry(self.server).or_insert(last.number);
+            if first.number > *read_up_to + 1 {
+                count(Event::TailOvertaken);
+            }
+            *read_up_to = last.number.max(*read_up_to);
+        }
+        Ok(page.into_iter().map(|(_, entry)| entry).collect())
+    }
+
     fn check_readable(&self) -> Result<(), DriverError> {
         self.check_power()?;
         if self.state().blind.contains(&self.server) {
@@ -347,35 +403,11 @@ impl JournalDriver for SimJournal {
     }
 
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
-        let mut page_entries = usize::MAX;
-        if self.is_shared {
-            page_entries = 1 << self.random.below(10);
-            tokio::time::sleep(self.random.duration_below(Duration::from_millis(4))).await;
-        }
-        while self.state().stalled.contains(&self.server) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        self.check_readable()?;
+        self.read_page(from, None).await
+    }
 
-        let mut state = self.state();
-        let page = Vec::from_iter(
-            state
-                .entries
-                .range(from..)
-                .take(page_entries)
-                .map(|(_, entry)| entry.clone()),
-        );
-        // The assignment of partitions has no active periods, and nobody tails it.
-        if let (Some((first, entry)), Some((last, _))) = (page.first(), page.last())
-            && !header_of(entry).periods.is_empty()
-        {
-            let read_up_to = state.read_up_to.entry(self.server).or_insert(last.number);
-            if first.number > *read_up_to + 1 {
-                count(Event::TailOvertaken);
-            }
-            *read_up_to = last.number.max(*read_up_to);
-        }
-        Ok(page.into_iter().map(|(_, entry)| entry).collect())
+    async fn read_after(&self, last: EntryId) -> Result<Vec<Vec<u8>>, DriverError> {
+        self.read_page(last.number + 1, Some(last)).await
     }
 
     fn check_loaded(&self, newest: &EntryHeader, is_warm: bool, compare: CompareWithColdLoad<'_>) {

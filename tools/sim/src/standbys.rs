@@ -218,6 +218,9 @@ fn inject(world: &World, hosts: &[Rc<Host>], now: Duration, may_restore: &mut bo
             for standby in &standbys {
                 standby.blind_until.set(end);
             }
+            world
+                .journal()
+                .fork(standbys.iter().map(|standby| standby.number), random);
             world.roll_back();
         }
         (15, _) if *may_restore => {

@@ -8,17 +8,19 @@ pub(crate) enum Event {
     ColdTakeover,
     Rollback,
     Fork,
+    FormerPrimaryRead,
     LostAfterRead,
     TailOvertaken,
     Restore,
 }
 
 /// The plural of each event, in the same order.
-pub const NAMES: [&str; 7] = [
+pub const NAMES: [&str; 8] = [
     "warm takeovers",
     "cold takeovers",
     "rollbacks",
     "forks",
+    "reads from a former primary",
     "standbys that had read lost entries",
     "tails overtaken by trimming",
     "restores under running servers",

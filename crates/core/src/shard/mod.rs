@@ -87,7 +87,8 @@
 //! - **T4** A recovery restarts every lease in full, and gives clients `recovery_grace` to resume requests that depend
 //!   on a stream. If a client sent nothing during an entire period in which a server was active, that period is
 //!   deducted. `min_hold`, `max_hold`, lock delays and wait timeouts do not restart: they count the time during which a
-//!   server was active, but not downtime.
+//!   server was active, but not downtime. If the recovered holders of a key conflict, they lose their locks, and the
+//!   key stays blocked until their leases would have expired.
 //! - **T5** After a lock is lost, the key blocks incompatible requests for its `lock_delay`. However a hold ends, the
 //!   key also stays locked until `min_hold` has elapsed since the grant, unless the client cancelled the request before
 //!   the grant was sent. A recovered grant counts as sent, because the store does not record whether it was.

@@ -43,7 +43,13 @@ impl Ticket {
         };
         let at = lease.min(ack).max(now);
         let reason = if fixed_end <= at {
-            LostReason::MaxHold
+            // A recovery also ends conflicting holds this way (T4).
+            let has_limit = self.spec.is_manual || self.spec.max_hold.is_some();
+            if has_limit {
+                LostReason::MaxHold
+            } else {
+                LostReason::Expired
+            }
         } else if ack <= at {
             LostReason::NotAcked
         } else if self.claims.iter().any(is_leased) {

@@ -32,16 +32,15 @@ use crate::shard::state::skip_memory::SkipMemory;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::TimerHeap;
 use crate::shard::state::unlock_memory::UnlockMemory;
-use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, TicketIndex, UNSORTED_KEYS, Wait};
+use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, Spares, Ticket, TicketIndex, UNSORTED_KEYS, Wait};
 use crate::shard::{Shard, Step};
-use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, Time};
+use crate::types::{EventOptions, LockSpec, Mode, OnDisconnect, Outcome, Time, Token};
 
 impl Shard {
     /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set.
     ///
     /// # Panics
-    /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number
-    /// exceeds the mark.
+    /// Panics if a record is invalid, for example if a number exceeds the mark.
     #[must_use]
     pub fn recover(config: Config, mut records: Records, recovery: Recovery) -> Self {
         let now = recovery.now;
@@ -55,9 +54,14 @@ impl Shard {
             Some(hold) => (0, hold.token.0),
             None => (1, loaded.record.order),
         });
+        let mut conflicting_keys = BTreeSet::new();
         for loaded in records.tickets {
+            conflicting_keys.extend(shard.key_in_conflict_with(&loaded.record));
             let index = shard.recover_ticket(&loaded.record, start_of(loaded.record.seen_in));
             shard.resume_ticket(index, loaded, recovery.unix_time);
+        }
+        for key in conflicting_keys {
+            shard.end_conflicting_holds(key, recovery.on_conflict);
         }
 
         for record in records.outcomes {
@@ -229,11 +233,6 @@ impl Shard {
                 hold.token.0 <= self.mark,
                 "internal error: a recovered fencing token exceeds the reserved range"
             );
-            let is_compatible = self.keys[key].occupied.is_compatible(record.spec.mode);
-            assert!(
-                is_compatible,
-                "internal error: the recovered holders of a key conflict with each other"
-            );
             self.tickets_by_number.insert(hold.token.0, index);
             self.add_holder(index);
         } else {
@@ -243,6 +242,38 @@ impl Shard {
 
         self.arm_ticket_timer(index, self.now);
         index
+    }
+
+    /// Returns the key of `record` if it is a holder that conflicts with those recovered so far. Only a damaged store, or
+    /// one that mixes two histories, has such holders.
+    fn key_in_conflict_with(&self, record: &TicketRecord) -> Option<KeyIndex> {
+        let hold = record.hold.as_ref()?;
+        let index = self.find_key(&record.spec.key)?;
+        let key = &self.keys[index];
+        let shares_slot = hold.permit_slot.is_some_and(|slot| key.is_slot_taken(slot));
+        (shares_slot || !key.occupied.is_compatible(record.spec.mode)).then_some(index)
+    }
+
+    /// Makes the first step end all holds of a key, so that none of them is confirmed again. Each leaves a lock delay for
+    /// as long as any of their clients may still be working. A manual hold has no client, and stays.
+    fn end_conflicting_holds(&mut self, key: KeyIndex, on_conflict: fn(&LockSpec, Token)) {
+        let mut leased = Vec::new();
+        let mut work_end = self.now;
+        for (index, ticket) in self.keys[key].holders.iter(&self.tickets) {
+            on_conflict(&ticket.spec, ticket.hold().token);
+            if !ticket.spec.is_manual {
+                leased.push(index);
+                work_end = work_end.max(ticket.hold_end(self.now).lease.after(ticket.spec.lock_delay));
+            }
+        }
+
+        for index in leased {
+            if let Some(hold) = &mut self.tickets[index].hold {
+                hold.min_hold_end = hold.min_hold_end.max(work_end);
+                hold.max_hold_end = self.now;
+            }
+            self.arm_ticket_timer(index, self.now);
+        }
     }
 
     /// Restores a recovered ticket's job, promotion and pending revoke, and applies the times that the store measured.

@@ -19,9 +19,10 @@ use crate::store::journal::entry::{EntryHeader, EntryId, WriterState};
 use crate::store::journal::fork::find_fork;
 use crate::store::journal::inbox::WriterRequest;
 use crate::store::journal::live_records::LiveRecords;
-use crate::store::journal::rollback::{PauseRecorder, RollbackDetector, log_holders};
+use crate::store::journal::promises::log_holders;
+use crate::store::journal::rollback::{PauseRecorder, RollbackDetector};
 use crate::store::journal::successor::watch_successor;
-use crate::store::journal::writer::{FAILOVER_TIMEOUT, Stop, Writer};
+use crate::store::journal::writer::{FAILOVER_TIMEOUT, LOADING_HEARTBEAT_INTERVAL, Stop, Writer};
 use crate::store::types::{AcquiredShard, Role, StoreError};
 use crate::sync::{Ordering, thread};
 use reply::PendingReply;
@@ -34,6 +35,9 @@ const FOLLOW_UP_DELAY: Duration = Duration::from_millis(50);
 /// How many bytes are written before old entries are deleted. Deletions are batched because deleting a single entry
 /// costs almost as much as appending it.
 const TRIM_BYTES: usize = 128 * 1024;
+/// Once the shards acquired for one entry of a shared journal have this many records, the other shards wait for the next
+/// entry. A starved host could otherwise be copying a large store for longer than the failover timeout.
+const COPIED_RECORDS_MAX: usize = 50_000;
 
 /// The outcome of a durable write, from which the writer predicts the next batch.
 struct SyncedWrite {
@@ -171,31 +175,10 @@ impl<D: JournalDriver> Active<D> {
                 if !was_single_request {
                     thread::yield_now();
                 }
-                let deadline = if self.writer.status.is_full() {
-                    self.writer.clock.now().after(SPACE_CHECK_INTERVAL)
-                } else {
-                    Time::NEVER
-                };
-                is_open = self
-                    .writer
-                    .inbox
-                    .take(&mut requests, &self.writer.clock, deadline)
-                    .await;
-                if self.writer.status.is_full() && self.writer.driver.reserve_space() {
-                    self.writer.set_full(false);
-                }
+                is_open = self.wait_for_requests(&mut requests).await;
             }
 
-            // Take requests in order until the entry reaches its size limit. The rest wait for a later entry.
-            let mut count = 0;
-            let mut bytes = 0;
-            for request in &requests {
-                if bytes >= self.writer.capacity.entry_bytes {
-                    break;
-                }
-                count += 1;
-                bytes += request.bytes();
-            }
+            let (count, bytes) = self.next_batch(&requests);
             let later = requests.split_off(count);
             was_single_request = count == 1;
 
@@ -218,6 +201,46 @@ impl<D: JournalDriver> Active<D> {
                 Ok(_) => {}
             }
         }
+    }
+
+    /// Moves the queued requests into `requests`, which can stay empty. Returns false if the store is closed.
+    async fn wait_for_requests(&mut self, requests: &mut Vec<WriterRequest>) -> bool {
+        let clock = self.writer.clock;
+        let is_opening = self.writer.failover.is_opening_shards();
+        let deadline = if is_opening {
+            clock.now().after(LOADING_HEARTBEAT_INTERVAL)
+        } else if self.writer.status.is_full() {
+            clock.now().after(SPACE_CHECK_INTERVAL)
+        } else {
+            Time::NEVER
+        };
+        let is_open = self.writer.inbox.take(requests, &clock, deadline).await;
+
+        if is_opening && requests.is_empty() {
+            requests.push(WriterRequest::Heartbeat);
+        }
+        if self.writer.status.is_full() && self.writer.driver.reserve_space() {
+            self.writer.set_full(false);
+        }
+        is_open
+    }
+
+    /// Returns how many of the first `requests` fit into one entry, and the size of their changes.
+    fn next_batch(&self, requests: &[WriterRequest]) -> (usize, usize) {
+        let mut bytes = 0;
+        let mut copied_records = 0;
+        for (count, request) in requests.iter().enumerate() {
+            if bytes >= self.writer.capacity.entry_bytes || copied_records >= COPIED_RECORDS_MAX {
+                return (count, bytes);
+            }
+            bytes += request.bytes();
+            if let WriterRequest::Acquire { shard, .. } = request
+                && self.writer.driver.is_shared()
+            {
+                copied_records += self.live.record_count(*shard);
+            }
+        }
+        (requests.len(), bytes)
     }
 
     /// Writes one entry for `requests`, and then answers the backup requests among them.

@@ -15,6 +15,7 @@ mod watch;
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use ticketlock_core::types::Time;
 
 use super::active::{Active, PreviousTerm, SteppedDown};
@@ -23,12 +24,15 @@ use crate::store::journal::entry::{EntryHeader, EntryId, StoreIdentity, WriterId
 use crate::store::journal::inbox::WriterRequest;
 use crate::store::journal::rollback::RollbackDetector;
 use crate::store::journal::writer::{Stop, Writer};
-use crate::store::types::{Role, StoreError};
+use crate::store::types::StoreError;
 use decision::TakeoverCause;
 use logs::OutageLog;
 use tail::Tail;
 use take_over::Loaded;
 
+/// How long a server loads the journal before it takes over with an incomplete copy. A warm standby needs 2 s of silence
+/// and a poll, whereas a server that has lost its database resumes as soon as that is back.
+const LOAD_FIRST_MAX: Duration = Duration::from_secs(3);
 /// The retry delay after a failure to take over or load the journal, which gives another server a chance to try.
 const LOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The retry delay after a takeover failed because the database is full.
@@ -93,7 +97,8 @@ impl<D: JournalDriver> Standby<D> {
     /// Takes over and loads a journal that no other server can use.
     pub(super) async fn take_over_unshared(mut self, newest: &EntryHeader) -> Result<Active<D>, DriverError> {
         let (mut tail, _) = Tail::new(&self.writer);
-        let loaded = self.take_over(newest, &mut tail).await?;
+        let claim = self.take_over(newest, tail.complete(newest)).await?;
+        let loaded = claim.into_loaded(newest, &mut tail)?;
         Ok(self.into_active(newest, loaded))
     }
 
@@ -109,18 +114,39 @@ impl<D: JournalDriver> Standby<D> {
             };
 
             let started = clock.now();
-            match self.take_over(&newest, &mut tail).await {
+            let replay = tail.complete(&newest).shared();
+            if self.may_load_first(&newest, cause) {
+                // A warm standby finishes first, and so gets the role (J13). A lone server loses no time, because the
+                // same replay continues after its append.
+                tokio::select! {
+                    biased;
+                    _ = replay.clone() => {}
+                    () = clock.sleep(LOAD_FIRST_MAX) => {}
+                    changed = self.until_changed(newest.id) => {
+                        changed?;
+                        continue;
+                    }
+                }
+            }
+
+            let claim = self.take_over(&newest, replay).await;
+            match claim.and_then(|claim| claim.into_loaded(&newest, &mut tail)) {
                 Ok(loaded) => {
                     self.log_takeover(&newest, cause, &loaded, started);
                     let active = self.into_active(&newest, loaded);
-                    active.writer.status.set_full_reason(None);
-                    active.writer.status.set_role(Role::Active);
+                    active.writer.status.become_active();
                     active.writer.failover.set_takeover_near(false);
                     return Ok(active);
                 }
                 Err(error) => self.wait_after_failed_takeover(&newest, error).await?,
             }
         }
+    }
+
+    /// Returns false if the role must not go to a warmer standby: only this server may know to pause grants after a
+    /// rollback, and only this one is known to be reachable if clients cannot reach the active server.
+    fn may_load_first(&self, before: &EntryHeader, cause: TakeoverCause) -> bool {
+        !self.rollbacks.has_seen_rollback(before.id) && cause != TakeoverCause::Unreachable
     }
 
     fn log_takeover(&self, before: &EntryHeader, cause: TakeoverCause, loaded: &Loaded, started: Time) {

@@ -13,12 +13,16 @@ use crate::store::journal::driver::{DriverError, JournalDriver};
 use crate::store::journal::entry::EntryHeader;
 use crate::store::journal::live_records::LiveRecords;
 use crate::store::journal::replay::{CaughtUp, Replay, compare_with_cold_load};
+use crate::store::journal::rollback::LostCopy;
+use crate::store::journal::status::WriterStatus;
 use crate::store::journal::writer::Writer;
-use crate::sync::watch;
+use crate::sync::{Ordering, watch};
 use crate::system::clock::Clock;
 
 /// A standby has caught up if it reaches a polled entry within this time.
 const CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
+/// A standby stays ready for this long after the start of a round that has succeeded.
+const READY_TIME: Duration = Duration::from_secs(2);
 /// A standby warns once it has not caught up in this many rounds and for [`BEHIND_TIME`].
 const BEHIND_ROUNDS: u32 = 5;
 const BEHIND_TIME: Duration = Duration::from_secs(10);
@@ -37,9 +41,14 @@ impl PolledHeaders {
 
 pub(super) struct Tail<D> {
     driver: Arc<D>,
+    status: Arc<WriterStatus>,
     clock: Clock,
     polled: watch::Receiver<Option<EntryHeader>>,
     replay: Replay,
+    /// What the copy contained before a rollback, until another server has taken over.
+    pub(super) lost_copy: Option<LostCopy>,
+    /// True if the latest round only had to read the entries that the copy lacked.
+    is_warm: bool,
     /// How many rounds in a row have failed.
     failures: u32,
     lag: LagLog,
@@ -50,9 +59,12 @@ impl<D: JournalDriver> Tail<D> {
         let (sender, polled) = watch::channel(None);
         let tail = Self {
             driver: Arc::clone(&writer.driver),
+            status: Arc::clone(&writer.status),
             clock: writer.clock,
             polled,
             replay: Replay::new(writer.options.has_thread),
+            lost_copy: None,
+            is_warm: false,
             failures: 0,
             lag: LagLog::default(),
         };
@@ -66,11 +78,12 @@ impl<D: JournalDriver> Tail<D> {
                 continue;
             };
             let started = self.clock.now();
-            let result = self.replay.catch_up(&*self.driver, &target).await;
+            let result = self.catch_up(&target).await;
             self.lag.record(&result, started, self.clock.now());
 
             if result.is_ok() {
                 self.failures = 0;
+                self.report_ready_until(started.after(READY_TIME));
             } else {
                 let delay = RETRY_DELAY_MIN.saturating_mul(2u32.saturating_pow(self.failures));
                 self.failures = self.failures.saturating_add(1);
@@ -82,24 +95,49 @@ impl<D: JournalDriver> Tail<D> {
         std::future::pending().await
     }
 
-    /// Returns the records of the journal up to `before`, the entry that this server's takeover has followed.
-    pub(super) async fn load(&mut self, before: &EntryHeader) -> Result<LiveRecords, DriverError> {
+    fn report_ready_until(&self, end: Time) {
+        *self.status.standby.caught_up_until.lock() = end;
+        if self.clock.now() < end {
+            self.status.has_loaded.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Reads what the copy lacks up to `before`, the entry that this server's takeover follows.
+    pub(super) async fn complete(&mut self, before: &EntryHeader) -> Result<CaughtUp, DriverError> {
         let has_copy = !self.replay.is_empty();
-        let caught_up = match self.replay.catch_up(&*self.driver, before).await {
+        match self.catch_up(before).await {
             // The copy must never be the reason why a takeover fails.
             Err(error) if has_copy => {
                 tracing::warn!(%error, "failed to read the latest journal entries; reloading the whole store");
                 self.replay.discard();
-                self.replay.catch_up(&*self.driver, before).await?
+                self.catch_up(before).await
             }
-            result => result?,
-        };
+            result => result,
+        }
+    }
 
+    /// Returns the records, and empties the copy. Call this after [`complete`](Self::complete) has succeeded for
+    /// `before`, and only once the takeover has too: a standby that loses the race keeps its copy.
+    pub(super) fn take_records(&mut self, before: &EntryHeader) -> Result<LiveRecords, DriverError> {
         let live = self.replay.take_records()?;
         let compare = |entries: &[Vec<u8>]| compare_with_cold_load(&live, before, entries);
-        self.driver
-            .check_loaded(before, caught_up == CaughtUp::Extended, &compare);
+        self.driver.check_loaded(before, self.is_warm, &compare);
         Ok(live)
+    }
+
+    /// Makes the copy equal to the journal up to `target`. If the journal has lost entries of the copy, remembers the
+    /// copy's holds first.
+    async fn catch_up(&mut self, target: &EntryHeader) -> Result<CaughtUp, DriverError> {
+        if self.lost_copy.is_none()
+            && let Some((live, last)) = self.replay.copy().await
+        {
+            self.lost_copy = LostCopy::of(live, last, target.id);
+        }
+
+        let caught_up = self.replay.catch_up(&*self.driver, target).await?;
+        self.lost_copy.take_if(|copy| copy.is_obsolete_at(target.id));
+        self.is_warm = caught_up == CaughtUp::Extended;
+        Ok(caught_up)
     }
 }
 

@@ -13,17 +13,25 @@ use crate::store::journal::counters::{after_takeover, number_at, shard_offset};
 use crate::store::journal::driver::{DriverError, JournalDriver};
 use crate::store::journal::entry::{EntryHeader, EntryId, WriterState};
 use crate::store::journal::live_records::LiveRecords;
+use crate::store::journal::replay::CaughtUp;
 use crate::store::journal::roles::active::Active;
-use crate::store::journal::writer::Writer;
+use crate::store::journal::rollback::LostCopy;
+use crate::store::journal::writer::{LOADING_HEARTBEAT_INTERVAL, Writer};
 use crate::sync::Ordering;
 use crate::system::clock::unix_time;
 
-/// How often a server appends an empty entry while it loads a shared journal.
-const LOADING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// The timeout after which an append during a takeover is retried. It includes the time to open a new connection.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of active periods in an entry's header.
 const PERIODS_MAX: usize = 16;
+
+/// The empty entries with which a takeover has kept the journal until its records were loaded.
+pub(super) struct Claim {
+    /// The last of those entries.
+    newest: EntryHeader,
+    /// The number and size of each.
+    appended: Vec<(u64, usize)>,
+}
 
 /// The result of a successful takeover.
 pub(super) struct Loaded {
@@ -31,11 +39,39 @@ pub(super) struct Loaded {
     newest: EntryHeader,
     /// The records of the journal up to `newest`.
     pub(super) live: LiveRecords,
+    lost_copy: Option<LostCopy>,
+}
+
+impl Claim {
+    /// Takes the records from `tail`, which has reached `before`, and adds the claim's entries.
+    pub(super) fn into_loaded(
+        self,
+        before: &EntryHeader,
+        tail: &mut Tail<impl JournalDriver>,
+    ) -> Result<Loaded, DriverError> {
+        let Self { newest, appended } = self;
+        let mut live = tail.take_records(before)?;
+        for (number, bytes) in appended {
+            live.start_entry(number, newest.unix_seconds, newest.active_time);
+            live.finish_entry(bytes);
+        }
+        let lost_copy = tail.lost_copy.take();
+        Ok(Loaded {
+            newest,
+            live,
+            lost_copy,
+        })
+    }
 }
 
 impl<D: JournalDriver> Standby<D> {
-    /// Appends an entry after `before`, which makes this server the only writer, and loads the journal.
-    pub(super) async fn take_over(&mut self, before: &EntryHeader, tail: &mut Tail<D>) -> Result<Loaded, DriverError> {
+    /// Appends an entry after `before`, which makes this server the only writer, and waits for `replay`, which loads the
+    /// journal up to `before`.
+    pub(super) async fn take_over(
+        &mut self,
+        before: &EntryHeader,
+        replay: impl Future<Output = Result<CaughtUp, DriverError>>,
+    ) -> Result<Claim, DriverError> {
         self.own_writer = self.writer.ids.draw_id();
         let periods = next_periods(&before.periods, before.active_time);
         let first = EntryHeader {
@@ -51,34 +87,32 @@ impl<D: JournalDriver> Standby<D> {
             ..before.clone()
         };
         let first_bytes = self.append_empty(&first, before.id).await?;
-        self.load(before, first, first_bytes, tail).await
+        self.load(first, first_bytes, replay).await
     }
 
-    /// Registers this server as active in the partition assignment, if any, and loads the journal up to `before`.
-    /// Meanwhile, it keeps appending empty entries after its `first` one to a shared journal, so that no other server
-    /// takes over.
+    /// Registers this server as active in the partition assignment, if any, and waits for `replay`. Meanwhile, it keeps
+    /// appending empty entries after its `first` one to a shared journal, so that no other server takes over.
     async fn load(
         &mut self,
-        before: &EntryHeader,
         first: EntryHeader,
         first_bytes: usize,
-        tail: &mut Tail<D>,
-    ) -> Result<Loaded, DriverError> {
+        replay: impl Future<Output = Result<CaughtUp, DriverError>>,
+    ) -> Result<Claim, DriverError> {
         let partition = self.writer.partition.clone();
         let mut load = pin!(async {
             if let Some(partition) = partition {
                 let is_active = true;
                 partition.add_server(&first.address, is_active).await?;
             }
-            tail.load(before).await
+            replay.await
         });
 
         let mut newest = first.clone();
         let mut appended = vec![(first.id.number, first_bytes)];
-        let mut live = loop {
+        let loaded = loop {
             tokio::select! {
                 biased;
-                live = &mut load => break live?,
+                loaded = &mut load => break loaded,
                 () = self.writer.clock.sleep(LOADING_HEARTBEAT_INTERVAL), if self.writer.driver.is_shared() => {}
             }
             let after = newest.id;
@@ -88,18 +122,13 @@ impl<D: JournalDriver> Standby<D> {
             // Keep loading during the append, because appends take up most of the time on a slow database.
             match select(pin!(self.append_empty(&newest, after)), &mut load).await {
                 Either::Left((bytes, _)) => appended.push((number, bytes?)),
-                Either::Right((live, append)) => {
+                Either::Right((loaded, append)) => {
                     appended.push((number, append.await?));
-                    break live?;
+                    break loaded;
                 }
             }
         };
-
-        for (number, bytes) in appended {
-            live.start_entry(number, newest.unix_seconds, newest.active_time);
-            live.finish_entry(bytes);
-        }
-        Ok(Loaded { newest, live })
+        loaded.map(|_| Claim { newest, appended })
     }
 
     /// Appends an entry without changes. Returns its size.
@@ -143,9 +172,13 @@ impl<D: JournalDriver> Standby<D> {
 
     /// Completes a takeover that followed the entry `before`.
     pub(super) fn into_active(self, before: &EntryHeader, loaded: Loaded) -> Active<D> {
-        let Loaded { newest, mut live } = loaded;
+        let Loaded {
+            newest,
+            mut live,
+            lost_copy,
+        } = loaded;
         let mut writer = self.writer;
-        self.rollbacks.decide_pause(before, &live);
+        self.rollbacks.decide_pause(before, &live, lost_copy);
         raise_marks(&writer, before, &mut live);
 
         // Bumping the epochs fences off commits from the previous active period. It also keeps epochs increasing when a

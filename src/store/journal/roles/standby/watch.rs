@@ -82,6 +82,17 @@ impl<D: JournalDriver> Standby<D> {
         }
     }
 
+    /// Polls the journal until its newest entry is no longer `known`.
+    pub(super) async fn until_changed(&mut self, known: EntryId) -> Result<(), Stop> {
+        loop {
+            self.reject_commits_until(self.writer.clock.now().after(POLL_INTERVAL))
+                .await?;
+            if poll(&self.writer).await.is_ok_and(|(newest, _)| newest.id != known) {
+                return Ok(());
+            }
+        }
+    }
+
     /// Updates this standby's state from a poll that succeeded at `now`. Returns how long the journal has been silent.
     async fn observe(
         &mut self,
