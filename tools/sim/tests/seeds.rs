@@ -51,3 +51,9 @@ fn a_success_after_the_backup_does_not_count() {
 fn an_interrupted_restore_is_begun_again() {
     assert!(run_seeds(&["138796691"]));
 }
+
+/// A standby's successive reads reach two primaries, and it later takes over.
+#[test]
+fn a_standby_never_mixes_two_histories() {
+    assert!(run_seeds(&["149"]));
+}
