@@ -267,7 +267,7 @@ DEFECTS = [
      "if addresses.is_empty() {", "if false {", [*COMMAND, "setup::the_authority"]),
     ("invitation-inherited", "a command under a lock does not get the invitation", "src/cli/supervisor/start.rs",
      ".env_remove(INVITATION_VARIABLE)", "", [*COMMAND, "setup::the_variable"]),
-    ("invitation-unchecked", "a damaged invitation is refused", "src/access/invitation.rs",
+    ("invitation-unchecked", "a damaged invitation is refused", "crates/input/src/invitation.rs",
      "stated != checksum(content)", "stated.is_empty()", [*COMMAND, "setup::a_line"]),
     ("rule-outlives-removal", "a removed rule ends what it has allowed", "src/access/stream.rs",
      ".is_none_or(|it| !Arc::ptr_eq(it, &rules))", ".is_none()", [*API, "removed_rules::"]),

@@ -10,10 +10,6 @@ pub mod access {
     pub mod edit {
         pub use crate::access::edit::{AccessText, ListedToken};
     }
-
-    pub mod invitation {
-        pub use crate::access::invitation::{BYTES_MAX, Invitation, InvitationError, is_endpoint, line_of};
-    }
 }
 
 pub mod config {

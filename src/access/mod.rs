@@ -9,7 +9,6 @@ pub mod edit;
 pub(crate) mod expiry;
 mod file;
 mod header;
-pub mod invitation;
 pub(crate) mod stream;
 
 use std::collections::{BTreeSet, HashMap};

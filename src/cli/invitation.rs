@@ -1,10 +1,7 @@
 //! Reads the invitation in `TICKETLOCK_INVITATION`, an alternative to the files that `ticketlock join` writes.
 
-pub use ticketlock::internals::access::invitation::{Invitation, InvitationError, is_endpoint};
 use ticketlock::internals::system::clock::unix_seconds;
-
-/// The invitation contains an access token, so `ticketlock lock` does not pass this variable on to its command.
-pub const INVITATION_VARIABLE: &str = "TICKETLOCK_INVITATION";
+pub use ticketlock_input::invitation::{INVITATION_VARIABLE, Invitation, InvitationError, is_endpoint};
 
 /// Returns the invitation in the variable, or why it cannot be used. Returns `None` if the variable is not set.
 pub fn check_variable() -> Result<Option<Invitation>, InvitationError> {

@@ -14,7 +14,7 @@ use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
 use test_support::programs::{serve_command, ticketlock_command};
 use ticketlock::internals::access::hash;
-use ticketlock::internals::access::invitation::{BYTES_MAX, Invitation, InvitationError};
+use ticketlock_input::invitation::{BYTES_MAX, Invitation, InvitationError};
 
 use crate::running::assert_has;
 

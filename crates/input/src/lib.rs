@@ -8,6 +8,8 @@
 
 #[cfg(feature = "credentials")]
 pub mod credentials;
+#[cfg(feature = "invitation")]
+pub mod invitation;
 #[cfg(feature = "log-thread")]
 pub mod log_thread;
 #[cfg(feature = "lookup")]

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use ticketlock_input::invitation::comparable_url;
 use ticketlock_input::{MONTHS, has_months, read_text, shown_path, without_secrets};
 
 use super::args::connection::client_files;
@@ -406,15 +407,6 @@ fn describe_missing_endpoint(file: &Path) -> String {
 
 fn is_endpoint(option: &Arg) -> bool {
     matches!(option.get_long(), Some("endpoint" | "against"))
-}
-
-/// Removes the parts of a URL that do not change its server: a final slash, and the default port of https.
-pub fn comparable_url(url: &str) -> &str {
-    let url = url.trim().trim_end_matches('/');
-    match url.strip_suffix(":443") {
-        Some(without_port) if url.starts_with("https://") => without_port,
-        _ => url,
-    }
 }
 
 /// Returns the problems as one message.

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, IsTerminal as _, Read as _, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
-use ticketlock::internals::access::invitation::{BYTES_MAX, InvitationError};
+use ticketlock_input::invitation::{BYTES_MAX, InvitationError};
 
 const CONTROL_C: u8 = 3;
 const CONTROL_D: u8 = 4;

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use ticketlock::internals::config::toml_text::{with_lines, without_spans};
+use ticketlock_input::invitation::comparable_url;
 use ticketlock_input::{find_paste_mistake, line_at, without_values};
 use toml::de::DeTable;
 
 use super::files::{self, Ownership};
-use crate::cli::settings::{PathResolver, comparable_url, text_of};
+use crate::cli::settings::{PathResolver, text_of};
 
 pub struct SettingsFile {
     pub path: PathBuf,

@@ -1,5 +1,5 @@
-// Parses the invitation that `ticketlock invite` prints, whose format is defined in src/access/invitation.rs. Errors
-// never quote the input, because it contains a token.
+// Parses the invitation that `ticketlock invite` prints, whose format is defined in crates/input/src/invitation.rs.
+// Errors never quote the input, because it contains a token.
 
 /* global atob */
 

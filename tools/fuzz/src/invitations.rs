@@ -1,6 +1,6 @@
 //! Parses any input as an invitation, and as the content of one, because mutations rarely pass the checksum.
 
-use ticketlock::internals::access::invitation::{BYTES_MAX, Invitation, line_of};
+use ticketlock_input::invitation::{BYTES_MAX, Invitation, line_of};
 
 pub fn run(bytes: &[u8]) {
     check(&String::from_utf8_lossy(bytes));

@@ -1,6 +1,6 @@
 //! An invitation as its content, as a line, and as a part of a mail.
 
-use ticketlock::internals::access::invitation::line_of;
+use ticketlock_input::invitation::line_of;
 
 use crate::Seed;
 

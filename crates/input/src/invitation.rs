@@ -1,16 +1,17 @@
 //! The line that `ticketlock invite` prints: `tli1_`, a JSON object in Base64 for URLs, a dot, and a checksum.
 //!
-//! The line uses only characters that GitLab can mask in CI variables. `pipelines/github/src/invitation.ts` reads the
-//! same format.
+//! The line uses only characters that GitLab can mask in CI variables. The libraries in `clients/` and the web UI read
+//! the same format.
 //!
 //! Invariant: no error contains a part of the line.
 
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::hash;
-
+/// The environment variable from which the CLI and the libraries read an invitation.
+pub const INVITATION_VARIABLE: &str = "TICKETLOCK_INVITATION";
 /// Bound: the size of the input, including any wrapping and quoting that an email client has added.
 pub const BYTES_MAX: usize = 64 << 10;
 /// The digit is the version. Readers ignore unknown fields, so only an incompatible change needs a new one.
@@ -43,7 +44,7 @@ pub enum InvitationError {
          tli1_"
     )]
     NoStart,
-    #[error("the invitation uses a newer format; upgrade ticketlock on this host")]
+    #[error("the invitation uses a newer format; upgrade the Ticketlock CLI or library that reads it")]
     NewerVersion,
     #[error("the invitation is truncated; copy the whole line again")]
     CutOff,
@@ -93,6 +94,13 @@ impl Invitation {
             && self.token.bytes().all(|byte| byte.is_ascii_graphic())
     }
 
+    /// True if the URL is one of the invitation's endpoints. No other server may receive the token.
+    #[must_use]
+    pub fn lists(&self, url: &str) -> bool {
+        let url = comparable_url(url);
+        self.endpoints.iter().any(|listed| comparable_url(listed) == url)
+    }
+
     /// Fails if the access token has ended at this time, in seconds since 1970.
     pub fn check_expiry(&self, now_seconds: u64) -> Result<(), InvitationError> {
         match self.expires {
@@ -137,8 +145,20 @@ pub fn is_endpoint(url: &str) -> bool {
     !address.is_empty() && address.chars().all(is_allowed)
 }
 
+/// Removes the parts of a URL that do not change its server: a final slash, and the default port of https.
+#[must_use]
+pub fn comparable_url(url: &str) -> &str {
+    let url = url.trim().trim_end_matches('/');
+    match url.strip_suffix(":443") {
+        Some(without_port) if url.starts_with("https://") => without_port,
+        _ => url,
+    }
+}
+
 fn checksum(content: &str) -> String {
-    hash(content).chars().take(CHECKSUM_DIGITS).collect()
+    let hash = digest(&SHA256, content.as_bytes());
+    let bytes = hash.as_ref().iter().take(CHECKSUM_DIGITS / 2);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn explain_missing_start(line: &str) -> InvitationError {
