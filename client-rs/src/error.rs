@@ -351,7 +351,8 @@ impl Failure {
             // Only this suffix of the server's message shows that the call had no access token.
             "PERMISSION_DENIED" if self.message.ends_with("clients without a token are anonymous") => Some(
                 "Set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting \
-                 client.env; in code, you can also use `token_file`",
+                 client.env; in code, you can also use `token_file`. If you use TICKETLOCK_INVITATION, check that \
+                 it lists this endpoint",
             ),
             _ => None,
         }

@@ -9,7 +9,7 @@ import (
 	"ticketlock"
 )
 
-// If Endpoints is not set, the client uses TICKETLOCK_ENDPOINT, or else the server on localhost.
+// If Endpoints is not set, the client uses TICKETLOCK_ENDPOINT or TICKETLOCK_INVITATION, or else the server on localhost.
 func Example() {
 	client, err := ticketlock.NewClient(ticketlock.ClientOptions{})
 	if err != nil {

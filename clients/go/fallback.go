@@ -1,16 +1,15 @@
 package ticketlock
 
 // This file provides the default endpoint, for a client that has none configured. Locks on a local server do not exclude those on a team's
-// shared server, so the client warns if this machine was set up for another server.
+// shared server, so there is no default if this machine was set up for another server. The client does not use the files of
+// `ticketlock join` by itself, because that would send a developer's test run to production.
 
 import (
 	"bytes"
-	"log"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
-	"sync/atomic"
 )
 
 const (
@@ -21,21 +20,17 @@ const (
 var (
 	localServer        = regexp.MustCompile(`^(http://)?(127\.0\.0\.1|localhost):8476/?$`)
 	endpointAssignment = regexp.MustCompile(`(?m)(?:^|\r)[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)`)
-	warnedOfFallback   atomic.Bool
 )
 
-// fallbackEndpoint returns the default endpoint. It logs a warning, at most once per process, if another server seems to be intended.
-func fallbackEndpoint() string {
-	if unused := describeUnusedServer(); unused != "" && !warnedOfFallback.Swap(true) {
-		log.Printf("ticketlock: TICKETLOCK_ENDPOINT is not set, so the client uses %s, although %s", localEndpoint, unused)
+// fallbackEndpoints returns the default endpoint. It fails if a file of `ticketlock join` names another server.
+func fallbackEndpoints() ([]string, error) {
+	if problem := describeOtherServer(); problem != "" {
+		return nil, fmt.Errorf("no endpoint is configured, but %s, or pass an endpoint (%s for a local server)", problem, localEndpoint)
 	}
-	return localEndpoint
+	return []string{localEndpoint}, nil
 }
 
-func describeUnusedServer() string {
-	if strings.TrimSpace(os.Getenv("TICKETLOCK_INVITATION")) != "" {
-		return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env"
-	}
+func describeOtherServer() string {
 	for _, folder := range joinDirs() {
 		file := filepath.Join(folder, "client.env")
 		text := readVariables(file)

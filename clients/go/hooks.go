@@ -77,6 +77,16 @@ func (h Hooks) checkConflicts(options ClientOptions) error {
 	return nil
 }
 
+// hasAuthorization reports whether the application authenticates with a header of its own.
+func (h Hooks) hasAuthorization() bool {
+	for name := range h.Headers {
+		if strings.EqualFold(name, "authorization") {
+			return true
+		}
+	}
+	return false
+}
+
 // ownTLSSource returns a function that provides a copy of the application's TLS configuration (Hooks.TLS).
 func ownTLSSource(given *tls.Config) func() (*tls.Config, error) {
 	config := given.Clone()

@@ -13,6 +13,9 @@ import (
 
 // ClientOptions configures a [Client]. All fields are optional.
 //
+// TICKETLOCK_INVITATION supplies the endpoints, access token and CAs that no field or other variable sets. It is ignored unless it lists all
+// your endpoints.
+//
 // To connect through an HTTP proxy, set an environment variable. The client uses the first one that is set:
 //
 //   - HTTPS_PROXY, then https_proxy. If this proxy fails, the connection attempt fails.
@@ -29,7 +32,8 @@ import (
 // connection.
 type ClientOptions struct {
 	// Endpoints is a comma-separated list of server URLs, such as "http://a:8476,http://b:8476". Default: TICKETLOCK_ENDPOINT, or else
-	// http://127.0.0.1:8476.
+	// those of the invitation. Without either, the client uses http://127.0.0.1:8476, or [NewClient] fails if `ticketlock join` has set up
+	// this machine for another server.
 	//
 	// Each URL needs a port. Use https to connect over TLS. For automatic failover, list the active server and its standbys: the client
 	// finds the active one and reconnects after a failure. All listed servers must share one store, or two clients could hold the same key.

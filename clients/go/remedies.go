@@ -16,7 +16,9 @@ const (
 	// With TLS 1.3, a server rejects a client certificate after the client has completed its handshake.
 	seeServerLog = `if the server uses mutual TLS, search its log for "client certificate rejected"`
 	// This message suffix is the only sign that a call had no access token.
-	anonymousSuffix = "clients without a token are anonymous"
+	anonymousSuffix  = "clients without a token are anonymous"
+	joinOrInvitation = "run `ticketlock join` and load the resulting client.env; " +
+		"if you use TICKETLOCK_INVITATION, check that it is current and lists this endpoint"
 )
 
 func withHandshakeHint(err error) error {
@@ -28,8 +30,8 @@ func withHandshakeHint(err error) error {
 	case errors.As(err, &tls.RecordHeaderError{}):
 		remedy = "if the server does not use TLS, use an http:// endpoint"
 	case errors.As(err, &x509.UnknownAuthorityError{}), errors.As(err, &x509.SystemRootsError{}):
-		remedy = "set CA (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, " +
-			"or run `ticketlock join` and load the resulting client.env"
+		remedy = "set CA (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or " +
+			joinOrInvitation
 	case isOutsideValidity && refusal.Cert != nil && time.Now().Before(refusal.Cert.NotBefore):
 		remedy = "check the clocks of this host and the server"
 	case isOutsideValidity:
@@ -46,8 +48,7 @@ func withTokenHint(reason, message string) string {
 		return message + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock join`"
 	}
 	if reason == "PERMISSION_DENIED" && strings.HasSuffix(message, anonymousSuffix) {
-		return message + "; set TICKETLOCK_TOKEN_FILE to an access token file, " +
-			"or run `ticketlock join` and load the resulting client.env"
+		return message + "; set TICKETLOCK_TOKEN_FILE to an access token file, or " + joinOrInvitation
 	}
 	return message
 }

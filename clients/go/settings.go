@@ -2,6 +2,7 @@ package ticketlock
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -48,13 +49,14 @@ type settings struct {
 // newSettings builds the settings from the options and the environment. ctx must be cancelled when the client is closed.
 func newSettings(ctx context.Context, options ClientOptions) (*settings, error) {
 	s := &settings{lookUpHost: lookUpHost, getenv: os.Getenv}
-	if err := s.setCredentials(ctx, options); err != nil {
+	urls, invited, err := chooseEndpoints(options)
+	if err != nil {
 		return nil, err
 	}
-	urls := splitEndpoints(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"))
-	if len(urls) == 0 {
-		urls = []string{fallbackEndpoint()}
+	if err := s.setCredentials(ctx, options, invited); err != nil {
+		return nil, err
 	}
+
 	var endpoints []string
 	seen := map[string]bool{}
 	for _, text := range urls {
@@ -73,12 +75,29 @@ func newSettings(ctx context.Context, options ClientOptions) (*settings, error) 
 	return s, nil
 }
 
+// chooseEndpoints returns the client's URLs, and the invitation that applies to them.
+func chooseEndpoints(options ClientOptions) ([]string, invitation, error) {
+	urls := splitEndpoints(options.Endpoints)
+	if len(urls) == 0 {
+		urls = splitEndpoints(os.Getenv("TICKETLOCK_ENDPOINT"))
+	}
+	invited, err := readInvitation(urls)
+	if err != nil || len(urls) > 0 {
+		return urls, invited, err
+	}
+	if len(invited.endpoints) > 0 {
+		return invited.endpoints, invited, nil
+	}
+	urls, err = fallbackEndpoints()
+	return urls, invitation{}, err
+}
+
 // lookUpHost reads net.DefaultResolver on every call, because the application can replace it.
 func lookUpHost(ctx context.Context, host string) ([]string, error) {
 	return net.DefaultResolver.LookupHost(ctx, host)
 }
 
-func (s *settings) setCredentials(ctx context.Context, options ClientOptions) error {
+func (s *settings) setCredentials(ctx context.Context, options ClientOptions, invited invitation) error {
 	var hooks Hooks
 	if options.Hooks != nil {
 		hooks = *options.Hooks
@@ -95,13 +114,16 @@ func (s *settings) setCredentials(ctx context.Context, options ClientOptions) er
 		if err != nil {
 			return err
 		}
+		if read() == "" && !hooks.hasAuthorization() {
+			read = func() string { return invited.token }
+		}
 		s.token = func(context.Context, time.Duration) accessToken { return accessToken{value: read()} }
 		s.hasToken = read() != ""
 	}
 	if hooks.TLS != nil {
 		s.tls = ownTLSSource(hooks.TLS)
 	} else {
-		s.tls = newTLSSource(options)
+		s.tls = newTLSSource(options, invited.authorities)
 	}
 	checked, err := newHeaders(hooks.Headers, s.hasToken)
 	s.headers = func() headers { return checked }
@@ -135,8 +157,8 @@ func (s *settings) parse(text string) (string, error) {
 }
 
 // newTLSSource returns a function that loads the TLS files for each new connection. If loading fails, for example while the files are being
-// rotated, the function returns the previous configuration if there is one.
-func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
+// rotated, the function returns the previous configuration if there is one. invitedCAs apply if no CA file is set.
+func newTLSSource(options ClientOptions, invitedCAs *x509.CertPool) func() (*tls.Config, error) {
 	ca := absolute(orVariable(options.CA, "TICKETLOCK_CA"))
 	cert := absolute(orVariable(options.Cert, "TICKETLOCK_CERT"))
 	key := absolute(orVariable(options.CertKey, "TICKETLOCK_CERT_KEY"))
@@ -145,6 +167,7 @@ func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
 	return func() (*tls.Config, error) {
 		config, err := loadTLS(ca, cert, key)
 		if err == nil {
+			config.RootCAs = cmp.Or(config.RootCAs, invitedCAs)
 			previous.Store(config)
 			warned.Store(false)
 		} else if previous.Load() == nil {

@@ -1,6 +1,6 @@
 //! The agent program of the Rust client: see `agent.rs`. With the argument `plain`, each lock has its own stream. Like the other
 //! agents, it only connects when a command needs a server. With `patient`, it first waits until it reaches one.
-//! With `log`, it prints the client's log to standard error.
+//! With `log`, it prints the client's log to standard error. With `no-environment`, its probes do not call `use_environment`.
 
 #![expect(
     clippy::print_stdout,
@@ -199,7 +199,10 @@ async fn lock_once(key: &str, endpoints: &str, settings: &Settings) -> AgentResu
 }
 
 fn builder_with(settings: &Settings) -> AgentResult<ClientBuilder> {
-    let mut builder = Client::builder().use_environment();
+    let mut builder = Client::builder();
+    if !has_argument("no-environment") {
+        builder = builder.use_environment();
+    }
     let mut tls = ClientTls::new();
     for (name, value) in settings {
         match name.as_str() {

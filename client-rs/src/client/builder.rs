@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use rustls::ClientConfig;
+use ticketlock_input::invitation::Invitation;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tonic::codegen::http::header::{AUTHORIZATION, USER_AGENT};
@@ -114,7 +115,7 @@ impl Default for ClientBuilder {
 
 impl ClientBuilder {
     /// Reads any settings not set on this builder from environment variables, like the clients for other languages.
-    /// Without this call, the client reads none of them. Empty variables are treated as unset.
+    /// Without this call, the client uses none of them. Empty variables are treated as unset.
     ///
     /// | variables | setting |
     /// |---|---|
@@ -122,6 +123,7 @@ impl ClientBuilder {
     /// | `TICKETLOCK_TOKEN` | [`token`](Self::token) |
     /// | `TICKETLOCK_TOKEN_FILE` | [`token_file`](Self::token_file), if `TICKETLOCK_TOKEN` is unset |
     /// | `TICKETLOCK_CA`, `TICKETLOCK_CERT`, `TICKETLOCK_CERT_KEY` | the files of [`tls`](Self::tls) |
+    /// | `TICKETLOCK_INVITATION` | the endpoints, token and CAs that nothing else sets; ignored unless it lists all your endpoints |
     /// | the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY`, `http_proxy` | the URL of an HTTP proxy |
     /// | the first of `no_grpc_proxy`, `no_proxy`, `NO_PROXY` | the names, addresses and ranges that bypass the proxy |
     ///
@@ -136,7 +138,11 @@ impl ClientBuilder {
     }
 
     /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST[:PORT]`. HTTPS uses port 443 if you omit the
-    /// port. Endpoints are tried in order. The default endpoint is `http://127.0.0.1:8476`.
+    /// port. Endpoints are tried in order.
+    ///
+    /// The default is `http://127.0.0.1:8476`. If `ticketlock join` has set up this machine for another server, or if
+    /// `TICKETLOCK_INVITATION` is set, there is no default: pass an endpoint, or call
+    /// [`use_environment`](Self::use_environment) with that configuration in the environment.
     #[must_use]
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
         self.endpoints.push(endpoint.into());
@@ -426,8 +432,9 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`Error::Connect`] if no server responds. [`Error::Argument`] if an endpoint, the owner or a certificate is
-    /// invalid, or if two settings conflict. [`Error::Failed`] with the reason `DIFFERENT_STORES` if two endpoints lead
-    /// to independent servers, which could both grant the same lock.
+    /// invalid, if a required [`endpoint`](Self::endpoint) is missing, or if two settings conflict. [`Error::Failed`]
+    /// with the reason `DIFFERENT_STORES` if two endpoints lead to independent servers, which could both grant the same
+    /// lock.
     /// Fails with `SERVER_TOO_OLD`, without retrying, if the active server is older than 0.12.0.
     pub async fn connect(mut self) -> Result<Client, Error> {
         let owner = self.complete_settings()?;
@@ -452,20 +459,14 @@ impl ClientBuilder {
 
     /// Applies environment variables and defaults, and validates the settings. Returns the owner name.
     fn complete_settings(&mut self) -> Result<String, Error> {
-        if self.uses_environment && self.endpoints.is_empty() {
-            self.endpoints = environment::endpoints();
-        }
-        self.choose_token()?;
-        self.choose_encryption()?;
+        let invitation = self.choose_endpoints()?;
+        self.choose_token(invitation.as_ref())?;
+        self.choose_encryption(invitation.as_ref())?;
         if let Some(own) = Arc::make_mut(&mut self.transport.headers).remove(USER_AGENT) {
             self.transport.user_agent.push(' ');
             self.transport.user_agent.push_str(own.to_str().unwrap_or_default());
         }
 
-        if self.endpoints.is_empty() {
-            self.endpoints.push(fallback::ENDPOINT.to_owned());
-            fallback::warn_of_unused_server(self.uses_environment);
-        }
         let owner = self.owner.take().unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
         Ok(owner)
@@ -501,7 +502,25 @@ impl ClientBuilder {
         }
     }
 
-    fn choose_token(&mut self) -> Result<(), Error> {
+    /// Returns the invitation that applies to the chosen endpoints.
+    fn choose_endpoints(&mut self) -> Result<Option<Invitation>, Error> {
+        let mut invitation = None;
+        if self.uses_environment {
+            if self.endpoints.is_empty() {
+                self.endpoints = environment::endpoints();
+            }
+            invitation = environment::invitation(&self.endpoints)?;
+        }
+        if self.endpoints.is_empty() {
+            self.endpoints = match &invitation {
+                Some(invitation) => invitation.endpoints.clone(),
+                None => vec![fallback::endpoint(self.uses_environment)?],
+            };
+        }
+        Ok(invitation)
+    }
+
+    fn choose_token(&mut self, invitation: Option<&Invitation>) -> Result<(), Error> {
         if let Some(function) = self.token_function.take() {
             if self.transport.token.is_some() {
                 return Err(conflict("token_function", "token or token_file"));
@@ -511,13 +530,19 @@ impl ClientBuilder {
         if self.uses_environment && self.transport.token.is_none() {
             self.transport.token = environment::token()?;
         }
-        if self.transport.token.is_some() && self.transport.headers.contains_key(AUTHORIZATION) {
-            return Err(conflict("the authorization header", "an access token"));
+
+        let has_header = self.transport.headers.contains_key(AUTHORIZATION);
+        match (&self.transport.token, invitation) {
+            (Some(_), _) if has_header => return Err(conflict("the authorization header", "an access token")),
+            (None, Some(invitation)) if !has_header => {
+                self.transport.token = Some(TokenSource::Stored(ClientToken::new(&invitation.token)?));
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    fn choose_encryption(&mut self) -> Result<(), Error> {
+    fn choose_encryption(&mut self, invitation: Option<&Invitation>) -> Result<(), Error> {
         let log = Arc::clone(&self.transport.log);
         if let Some(config) = self.tls_config.take() {
             if self.tls.has_files() {
@@ -529,6 +554,9 @@ impl ClientBuilder {
         let mut files = self.tls.clone();
         if self.uses_environment {
             files = files.or(environment::tls_files()?);
+        }
+        if let Some(invitation) = invitation {
+            files = files.or_invited(invitation);
         }
         self.transport.tls = Arc::new(Encryption::from_files(files, log));
         // Only check the TLS files if they are needed or were set explicitly. An application with only plaintext

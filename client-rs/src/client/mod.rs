@@ -125,6 +125,8 @@ impl Client {
     /// disconnect, if the new server uses the same store (data directory or database). Otherwise, the guards report
     /// their locks as lost.
     ///
+    /// The client keeps its access token and CAs, also if they came from an invitation.
+    ///
     /// # Errors
     /// [`Error::Argument`] if the list is empty, or an endpoint is not of the form `http://HOST:PORT` or
     /// `https://HOST[:PORT]`.

@@ -1,5 +1,7 @@
 //! Reads the client's configuration from environment variables, if the application opts in.
 
+use ticketlock_input::invitation::{INVITATION_VARIABLE, Invitation};
+
 use crate::Error;
 use crate::net::tls::ClientTls;
 use crate::net::token::{ClientToken, TokenSource};
@@ -9,6 +11,28 @@ pub(crate) fn endpoints() -> Vec<String> {
         return Vec::new();
     };
     list.split(',').map(|url| url.trim().to_owned()).collect()
+}
+
+/// Returns the invitation in the environment if it lists all of the application's own `endpoints`, so that no other
+/// server receives its token. A malformed invitation lists none, and is an error only if it has to supply them.
+pub(crate) fn invitation(endpoints: &[String]) -> Result<Option<Invitation>, Error> {
+    let Some(text) = invitation_text() else {
+        return Ok(None);
+    };
+    let invitation = match Invitation::parse(&text) {
+        Ok(invitation) => invitation,
+        Err(error) if endpoints.is_empty() => return Err(Error::Argument(format!("{INVITATION_VARIABLE}: {error}"))),
+        Err(_) => return Ok(None),
+    };
+
+    let mut urls = endpoints.iter().filter(|url| !url.trim().is_empty());
+    let is_listed = urls.all(|url| invitation.lists(url));
+    Ok(is_listed.then_some(invitation))
+}
+
+/// Returns `None` if the variable is empty, even if it was read from a file with a byte order mark.
+pub(crate) fn invitation_text() -> Option<String> {
+    variable(INVITATION_VARIABLE).filter(|text| text != "\u{feff}")
 }
 
 pub(crate) fn token() -> Result<Option<TokenSource>, Error> {

@@ -1,48 +1,41 @@
 //! The default endpoint, used when none is configured. Locks on a local server do not exclude those on the team's
-//! shared server, so the client warns if this machine is set up for a different server.
+//! shared server, so there is no default if this machine is set up for a different server.
+//!
+//! The client does not use the files of `ticketlock join` by itself, because that would send a developer's test run to
+//! production.
 
-use std::io::{Write as _, stderr};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use tracing::subscriber::NoSubscriber;
+use ticketlock_input::invitation::INVITATION_VARIABLE;
 
-use crate::net::environment::variable;
+use crate::Error;
+use crate::net::environment;
 
-pub(crate) const ENDPOINT: &str = "http://127.0.0.1:8476";
+const ENDPOINT: &str = "http://127.0.0.1:8476";
 
-static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-
-/// Warns, at most once per process, if this machine is set up for a server other than the default endpoint.
-pub(crate) fn warn_of_unused_server(uses_environment: bool) {
-    let Some(unused) = describe_unused_server() else {
-        return;
-    };
-    if HAS_WARNED.swap(true, Ordering::Relaxed) {
-        return;
-    }
-
-    let cause = if uses_environment {
-        "TICKETLOCK_ENDPOINT is not set"
+/// Returns the default endpoint. Fails if an unread invitation or a file of `ticketlock join` names another server.
+pub(crate) fn endpoint(uses_environment: bool) -> Result<String, Error> {
+    let problem = if !uses_environment && environment::invitation_text().is_some() {
+        format!("{INVITATION_VARIABLE} is set; call `use_environment()` on the client builder")
+    } else if let Some(file) = find_file_for_other_server() {
+        let opt_in = if uses_environment {
+            ""
+        } else {
+            " and call `use_environment()` on the client builder"
+        };
+        format!(
+            "{} points to another server; load that file into the environment{opt_in}",
+            file.display()
+        )
     } else {
-        "neither `endpoint` nor `use_environment` was called on the client builder"
+        return Ok(ENDPOINT.to_owned());
     };
-    let warning = format!("{cause}, so the client uses {ENDPOINT}, although {unused}");
-    tracing::warn!("{warning}");
-    // Fall back to stderr, because this mistake is most likely in a new application that has no `tracing` subscriber
-    // yet.
-    if tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>) {
-        let _ = writeln!(stderr(), "ticketlock: {warning}");
-    }
+    Err(Error::Argument(format!(
+        "no endpoint is configured, but {problem}, or pass an endpoint ({ENDPOINT} for a local server)"
+    )))
 }
 
-fn describe_unused_server() -> Option<String> {
-    if variable("TICKETLOCK_INVITATION").is_some() {
-        let text = "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` \
-                    and load the resulting client.env";
-        return Some(text.to_owned());
-    }
-
+fn find_file_for_other_server() -> Option<PathBuf> {
     let folders_of_join = [
         std::env::home_dir().map(|home| home.join(".config/ticketlock")),
         #[cfg(unix)]
@@ -50,11 +43,7 @@ fn describe_unused_server() -> Option<String> {
         Some(PathBuf::from("/etc/ticketlock")),
     ];
     let mut files = folders_of_join.iter().flatten().map(|folder| folder.join("client.env"));
-    let file = files.find(|file| names_other_server(file))?;
-    Some(format!(
-        "{} points to another server; load that file into the environment",
-        file.display()
-    ))
+    files.find(|file| names_other_server(file))
 }
 
 /// Returns the current user's directory under `/etc/ticketlock/users`. It is identified by the owner of its token file,
@@ -77,6 +66,8 @@ fn names_other_server(file: &Path) -> bool {
         return false;
     }
     let text = ticketlock_input::decode_lossy(&ticketlock_input::read(file).unwrap_or_default());
+    // UTF-16 without a byte order mark decodes as UTF-8, but with a NUL for each ASCII character.
+    let text = text.replace('\0', "");
     text.lines().filter_map(assigned_endpoint).any(|url| {
         let address = url.trim_start_matches("http://").trim_end_matches('/');
         !["", "127.0.0.1:8476", "localhost:8476"].contains(&address)

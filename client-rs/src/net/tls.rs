@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig};
+use ticketlock_input::invitation::Invitation;
 use ticketlock_input::trust::ServerTrust;
 use ticketlock_input::{pem, shown_path};
 use tokio_rustls::TlsConnector;
@@ -109,6 +110,14 @@ impl ClientTls {
             keeps_system_roots: self.keeps_system_roots,
             identity: self.identity.or(defaults.identity),
         }
+    }
+
+    /// Trusts the CAs of an invitation, unless others are configured.
+    pub(crate) fn or_invited(self, invitation: &Invitation) -> Self {
+        if self.ca_file.is_some() || !self.ca_certificates.is_empty() {
+            return self;
+        }
+        self.ca_certificates(invitation.authorities())
     }
 
     pub(crate) fn has_files(&self) -> bool {
@@ -300,7 +309,7 @@ impl Encryption {
             "The server's CA differs from the configured CA; if you use an invitation, ask an operator for a new one"
         } else {
             "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` \
-             and load the resulting client.env"
+             and load the resulting client.env; if you use TICKETLOCK_INVITATION, check that it lists this endpoint"
         }
     }
 

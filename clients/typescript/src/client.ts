@@ -9,14 +9,17 @@ import { clock } from "./clock.js";
 import { Dispatcher } from "./dispatcher.js";
 import type { Request } from "./ticket.js";
 import { invalidTtl, isSkip, NotAcquired } from "./errors.js";
+import { fallbackEndpoint } from "./fallback.js";
 import { Hold } from "./holds.js";
 import {
   addHeaders,
+  hasAuthorization,
   ownTlsSource,
   ownTokenSource,
   type Hooks,
 } from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
+import { invitationFor } from "./invitation.js";
 import { certainUntil } from "./leases.js";
 import { ignoreUnavailable, newRequestId, type Lock } from "./lock.js";
 import { Metadata } from "./metadata.js";
@@ -125,8 +128,9 @@ type LocksByKey = ReadonlyMap<string, Lock>;
 /**
  * A client for acquiring distributed locks from a Ticketlock server. Start with `run`, which holds a lock while your callback runs.
  *
- * Pass the server's URL to the constructor, or set the TICKETLOCK_ENDPOINT environment variable. For an active/standby setup, pass all the
- * URLs, and the client finds the active server.
+ * Pass the server's URL to the constructor, or set the TICKETLOCK_ENDPOINT or TICKETLOCK_INVITATION environment variable. For an
+ * active/standby setup, pass all the URLs, and the client finds the active server. Without any of these, the client uses
+ * http://127.0.0.1:8476, or throws if `ticketlock join` has set up this machine for another server.
  */
 export class Client {
   readonly owner: string;
@@ -142,7 +146,11 @@ export class Client {
     options = toObject("options", options);
     CLIENT_OPTIONS.check(options);
     checkCredentials(options);
-    const urls = listEndpoints(endpoints);
+    let urls = listEndpoints(endpoints);
+    const invitation = invitationFor(urls);
+    if (urls.length === 0) {
+      urls = invitation?.endpoints ?? [fallbackEndpoint()];
+    }
     this.owner = toText(
       "owner",
       options.owner ?? `${hostname()}/${process.pid}`,
@@ -160,11 +168,15 @@ export class Client {
       : undefined;
     const token =
       ownTokenSource(options, this.timeoutMs) ??
-      tokenSource(options, urls.map(parseEndpoint));
+      tokenSource(
+        options,
+        urls.map(parseEndpoint),
+        hasAuthorization(options.headers) ? undefined : invitation,
+      );
     addHeaders(this.metadata, options.headers, token);
     const identity = {
       token,
-      tls: ownTlsSource(options) ?? tlsSource(options),
+      tls: ownTlsSource(options) ?? tlsSource(options, invitation),
       metadata: this.metadata,
       hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0,
     };

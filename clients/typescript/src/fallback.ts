@@ -1,5 +1,6 @@
-// The default endpoint, for a client that has none configured. Locks on a local server do not exclude locks on the team's server, so the
-// client warns if this machine was set up for another server.
+// The default endpoint, for a client that has none configured. Locks on a local server do not exclude locks on the team's server, so there
+// is no default if this machine was set up for another server. The client does not use the files of `ticketlock join` by itself, because
+// that would send a developer's test run to production.
 
 import { readFileSync, statSync } from "node:fs";
 import { homedir, userInfo } from "node:os";
@@ -21,25 +22,18 @@ const CONFIG_DIRECTORIES: (() => string)[] = [
   () => "/etc/ticketlock",
 ];
 
-let hasWarned = false;
-
-/** Returns the default endpoint. Warns, at most once per process, if the machine was set up for another server. */
+/** Returns the default endpoint. Throws if a file of `ticketlock join` names another server. */
 export function fallbackEndpoint(): string {
-  const unused = describeUnusedServer();
-  if (unused && !hasWarned) {
-    hasWarned = true;
-    process.emitWarning(
-      `TICKETLOCK_ENDPOINT is not set, so the client uses ${ENDPOINT}, although ${unused}`,
-      { code: "TICKETLOCK_LOCAL_SERVER" },
+  const problem = describeOtherServer();
+  if (problem) {
+    throw new TypeError(
+      `no endpoint is configured, but ${problem}, or pass an endpoint (${ENDPOINT} for a local server)`,
     );
   }
   return ENDPOINT;
 }
 
-function describeUnusedServer(): string | undefined {
-  if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env";
-  }
+function describeOtherServer(): string | undefined {
   for (const directory of CONFIG_DIRECTORIES) {
     try {
       const file = `${directory()}/client.env`;

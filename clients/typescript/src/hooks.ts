@@ -89,6 +89,14 @@ export function ownTlsSource(
   return () => settings;
 }
 
+/** True if the application authenticates with a header of its own. */
+export function hasAuthorization(headers: Hooks["headers"]): boolean {
+  return (
+    isObject(headers) &&
+    Object.keys(headers).some((name) => name.toLowerCase() === "authorization")
+  );
+}
+
 /** Validates the `headers` option and adds its entries to `metadata`. */
 export function addHeaders(
   metadata: Metadata,

@@ -4,6 +4,8 @@ export const USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
 /** With TLS 1.3, a server rejects a client certificate after the client has completed its handshake. */
 export const SEE_SERVER_LOG =
   'if the server uses mutual TLS, search its log for "client certificate rejected"';
+const JOIN_OR_INVITATION =
+  "run `ticketlock join` and load the resulting client.env; if you use TICKETLOCK_INVITATION, check that it is current and lists this endpoint";
 
 /** The server versions published so far report a missing access token only through this message suffix. */
 const ANONYMOUS = "clients without a token are anonymous";
@@ -26,7 +28,7 @@ export function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or run `ticketlock join` and load the resulting client.env";
+      return `set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or ${JOIN_OR_INVITATION}`;
     default:
       return undefined;
   }
@@ -41,7 +43,7 @@ export function tokenRemedy(
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message.endsWith(ANONYMOUS)) {
-    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting client.env";
+    return `set TICKETLOCK_TOKEN_FILE to an access token file, or ${JOIN_OR_INVITATION}`;
   }
   return undefined;
 }

@@ -6,8 +6,8 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
-import { fallbackEndpoint } from "./fallback.js";
 import { readPem, readText } from "./files.js";
+import type { Invitation } from "./invitation.js";
 
 /** The version is hard-coded because a bundle has no package.json. A test checks that the two match. */
 export const USER_AGENT = "ticketlock-typescript/0.13.0";
@@ -23,6 +23,8 @@ const SYSTEM_FILES = [
 /**
  * Save credential files as UTF-8. If one is unusable, the `Client` constructor throws, even if its path comes from the environment. If a file
  * becomes unusable later, the client keeps its previous credentials.
+ *
+ * TICKETLOCK_INVITATION supplies the access token and the CAs that no option or other variable sets, if it lists all the endpoints.
  */
 export interface Credentials {
   /** The access token, if the server requires authentication. Default: TICKETLOCK_TOKEN. */
@@ -53,7 +55,7 @@ export interface TokenSource {
   current(): Token | Promise<Token>;
 }
 
-/** Returns the endpoints from the argument, falling back to TICKETLOCK_ENDPOINT and then to the default endpoint. */
+/** Returns the endpoints from the argument, or else those in TICKETLOCK_ENDPOINT. The list can be empty. */
 export function listEndpoints(endpoints?: string | string[] | null): string[] {
   endpoints ??= [];
   if (![endpoints].flat().every((url) => typeof url === "string")) {
@@ -65,11 +67,7 @@ export function listEndpoints(endpoints?: string | string[] | null): string[] {
   if (given.length > 0) {
     return given;
   }
-  const inherited = splitEndpoints(variable("TICKETLOCK_ENDPOINT"));
-  if (inherited.length > 0) {
-    return inherited;
-  }
-  return [fallbackEndpoint()];
+  return splitEndpoints(variable("TICKETLOCK_ENDPOINT"));
 }
 
 function splitEndpoints(endpoints: string | string[]): string[] {
@@ -126,6 +124,7 @@ export function parseEndpoint(url: string): URL {
 export function tokenSource(
   options: Credentials,
   endpoints: URL[],
+  invitation?: Invitation,
 ): TokenSource {
   // Either option takes precedence over both variables.
   const tokenVariable = options.tokenFile ? "" : variable("TICKETLOCK_TOKEN");
@@ -136,6 +135,9 @@ export function tokenSource(
     "token (TICKETLOCK_TOKEN)",
   );
   const file = options.tokenFile ?? fileVariable;
+  if (invitation && !token && !file && options.token === undefined) {
+    token = invitation.token;
+  }
   if (token || !file) {
     return { isSet: Boolean(token), current: () => ({ value: token }) };
   }
@@ -159,10 +161,14 @@ export function tokenSource(
 }
 
 /** Returns a function that supplies the TLS options. It reads the PEM files on first use, and reloads them whenever one has changed. */
-export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
+export function tlsSource(
+  options: Credentials,
+  invitation?: Invitation,
+): () => tls.ConnectionOptions {
   const ca = absolutePath(options.ca ?? variable("TICKETLOCK_CA"));
   const cert = absolutePath(options.cert ?? variable("TICKETLOCK_CERT"));
   const key = absolutePath(options.certKey ?? variable("TICKETLOCK_CERT_KEY"));
+  const invitedCa = options.ca === "" ? undefined : invitation?.ca;
   let context: tls.SecureContext | undefined;
   // The versions of the files from which `context` was loaded.
   let versions = "";
@@ -171,7 +177,10 @@ export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
     const current = [...authorities, cert, key].map(versionOf).join();
     if (!context || current !== versions) {
       try {
-        context = loadContext(ca, cert, key);
+        const trusted = ca
+          ? readAuthorities(ca)
+          : (invitedCa ?? defaultAuthorities());
+        context = loadContext(trusted, cert, key);
         versions = current;
       } catch (error) {
         // Keep the previous context if a reload fails, because the files may be in the middle of a rotation.
@@ -199,13 +208,12 @@ function versionOf(file: string): string {
   }
 }
 
-/** Creates a TLS context. An empty `caFile` selects the default CAs, and the client certificate is optional. */
+/** Creates a TLS context. `ca` is PEM text, and the client certificate is optional. */
 function loadContext(
-  caFile: string,
+  ca: string | string[],
   certFile: string,
   keyFile: string,
 ): tls.SecureContext {
-  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
   if (!certFile && !keyFile) {
     return tls.createSecureContext({ ca });
   }

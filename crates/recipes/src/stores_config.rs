@@ -20,7 +20,8 @@ pub struct StoresConfig {
     /// The name of this process, which other clients see as the owner of its locks. Default: host name, process id and a random
     /// part.
     pub owner: Option<String>,
-    /// The servers for the backend `remote`, as `http://HOST:PORT`, in order of preference. Default: `http://127.0.0.1:8476`.
+    /// The servers for the backend `remote`, as `http://HOST:PORT`, in order of preference. Default: `http://127.0.0.1:8476`,
+    /// unless an invitation or `ticketlock join` has set up this machine for another server.
     pub endpoints: Vec<String>,
     /// The directory for the backend `file`.
     pub dir: Option<PathBuf>,

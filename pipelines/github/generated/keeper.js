@@ -628,6 +628,7 @@ function toTicket({
 // ../../clients/typescript/src/remedies.ts
 var USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
 var SEE_SERVER_LOG = 'if the server uses mutual TLS, search its log for "client certificate rejected"';
+var JOIN_OR_INVITATION = "run `ticketlock join` and load the resulting client.env; if you use TICKETLOCK_INVITATION, check that it is current and lists this endpoint";
 var ANONYMOUS = "clients without a token are anonymous";
 function handshakeRemedy({
   code
@@ -647,7 +648,7 @@ function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or run `ticketlock join` and load the resulting client.env";
+      return `set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or ${JOIN_OR_INVITATION}`;
     default:
       return void 0;
   }
@@ -657,7 +658,7 @@ function tokenRemedy(reason, message2) {
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
-    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting client.env";
+    return `set TICKETLOCK_TOKEN_FILE to an access token file, or ${JOIN_OR_INVITATION}`;
   }
   return void 0;
 }
@@ -1052,13 +1053,9 @@ import { BlockList, isIP as isIP2, isIPv4 } from "node:net";
 
 // ../../clients/typescript/src/settings.ts
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync as readFileSync3, statSync as statSync2 } from "node:fs";
+import { existsSync, readFileSync as readFileSync2, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
-
-// ../../clients/typescript/src/fallback.ts
-import { readFileSync as readFileSync2, statSync } from "node:fs";
-import { homedir, userInfo } from "node:os";
 
 // ../../clients/typescript/src/files.ts
 import { readFileSync } from "node:fs";
@@ -1103,59 +1100,6 @@ function read(file, setting) {
   }
 }
 
-// ../../clients/typescript/src/fallback.ts
-var ENDPOINT = "http://127.0.0.1:8476";
-var SAME_SERVER = /^(http:\/\/)?(127\.0\.0\.1|localhost):8476\/?$/;
-var ASSIGNMENT = /^[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)/gm;
-var FILE_BYTES_MAX = 64 * 1024;
-var CONFIG_DIRECTORIES = [
-  () => `${homedir()}/.config/ticketlock`,
-  () => `/etc/ticketlock/users/${userInfo().username}`,
-  () => "/etc/ticketlock"
-];
-var hasWarned = false;
-function fallbackEndpoint() {
-  const unused = describeUnusedServer();
-  if (unused && !hasWarned) {
-    hasWarned = true;
-    process.emitWarning(
-      `TICKETLOCK_ENDPOINT is not set, so the client uses ${ENDPOINT}, although ${unused}`,
-      { code: "TICKETLOCK_LOCAL_SERVER" }
-    );
-  }
-  return ENDPOINT;
-}
-function describeUnusedServer() {
-  if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env";
-  }
-  for (const directory of CONFIG_DIRECTORIES) {
-    try {
-      const file = `${directory()}/client.env`;
-      const text2 = readSmallFile(file);
-      if (text2.includes("\0")) {
-        return `${file} may point to another server, but is ${NOT_UTF8}`;
-      }
-      if (namesOtherServer(text2)) {
-        return `${file} points to another server; load that file into the environment`;
-      }
-    } catch {
-    }
-  }
-  return void 0;
-}
-function readSmallFile(file) {
-  const status = statSync(file);
-  if (!status.isFile() || status.size > FILE_BYTES_MAX) {
-    return "";
-  }
-  return readFileSync2(file, "utf8");
-}
-function namesOtherServer(text2) {
-  const assignments = [...text2.matchAll(ASSIGNMENT)];
-  return assignments.some(([, value = ""]) => !SAME_SERVER.test(value));
-}
-
 // ../../clients/typescript/src/settings.ts
 var USER_AGENT = "ticketlock-typescript/0.13.0";
 var SYSTEM_FILES = [
@@ -1175,11 +1119,7 @@ function listEndpoints(endpoints) {
   if (given.length > 0) {
     return given;
   }
-  const inherited = splitEndpoints(variable("TICKETLOCK_ENDPOINT"));
-  if (inherited.length > 0) {
-    return inherited;
-  }
-  return [fallbackEndpoint()];
+  return splitEndpoints(variable("TICKETLOCK_ENDPOINT"));
 }
 function splitEndpoints(endpoints) {
   const urls = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
@@ -1218,7 +1158,7 @@ function parseEndpoint(url) {
   }
   return new URL(text2);
 }
-function tokenSource(options, endpoints) {
+function tokenSource(options, endpoints, invitation) {
   const tokenVariable = options.tokenFile ? "" : variable("TICKETLOCK_TOKEN");
   const fileVariable = options.token === void 0 ? variable("TICKETLOCK_TOKEN_FILE") : "";
   let token = cleanToken(
@@ -1226,6 +1166,9 @@ function tokenSource(options, endpoints) {
     "token (TICKETLOCK_TOKEN)"
   );
   const file = options.tokenFile ?? fileVariable;
+  if (invitation && !token && !file && options.token === void 0) {
+    token = invitation.token;
+  }
   if (token || !file) {
     return { isSet: Boolean(token), current: () => ({ value: token }) };
   }
@@ -1245,10 +1188,11 @@ function tokenSource(options, endpoints) {
   };
   return { isSet: true, current };
 }
-function tlsSource(options) {
+function tlsSource(options, invitation) {
   const ca = absolutePath(options.ca ?? variable("TICKETLOCK_CA"));
   const cert = absolutePath(options.cert ?? variable("TICKETLOCK_CERT"));
   const key = absolutePath(options.certKey ?? variable("TICKETLOCK_CERT_KEY"));
+  const invitedCa = options.ca === "" ? void 0 : invitation?.ca;
   let context;
   let versions = "";
   return () => {
@@ -1256,7 +1200,8 @@ function tlsSource(options) {
     const current = [...authorities, cert, key].map(versionOf).join();
     if (!context || current !== versions) {
       try {
-        context = loadContext(ca, cert, key);
+        const trusted = ca ? readAuthorities(ca) : invitedCa ?? defaultAuthorities();
+        context = loadContext(trusted, cert, key);
         versions = current;
       } catch (error) {
         if (!context) {
@@ -1272,14 +1217,13 @@ function absolutePath(file) {
 }
 function versionOf(file) {
   try {
-    const { ino, size, ctimeMs } = statSync2(file);
+    const { ino, size, ctimeMs } = statSync(file);
     return `${ino} ${size} ${ctimeMs}`;
   } catch {
     return "";
   }
 }
-function loadContext(caFile, certFile, keyFile) {
-  const ca = caFile ? readAuthorities(caFile) : defaultAuthorities();
+function loadContext(ca, certFile, keyFile) {
   if (!certFile && !keyFile) {
     return tls.createSecureContext({ ca });
   }
@@ -1321,7 +1265,7 @@ function defaultAuthorities() {
     ...tls.rootCertificates,
     // This also reads the Windows and macOS trust stores.
     ...tls.getCACertificates("system"),
-    ...systemFiles().map((file) => readFileSync3(file, "utf8"))
+    ...systemFiles().map((file) => readFileSync2(file, "utf8"))
   ];
 }
 function systemFiles() {
@@ -1407,11 +1351,11 @@ function isLiterallyExcepted(endpoint) {
 }
 function matches(entry, endpoint) {
   const { host, port } = hostAndPort(endpoint);
-  const withPort = /^(\[.*\]|[^:]*):(\d+)$/.exec(entry);
-  if (withPort && Number(withPort[2]) !== port) {
+  const withPort2 = /^(\[.*\]|[^:]*):(\d+)$/.exec(entry);
+  if (withPort2 && Number(withPort2[2]) !== port) {
     return false;
   }
-  const pattern = (withPort?.[1] ?? entry).replace(/\.$/, "");
+  const pattern = (withPort2?.[1] ?? entry).replace(/\.$/, "");
   if (pattern === "*") {
     return true;
   }
@@ -5435,6 +5379,55 @@ var Dispatcher = class {
   }
 };
 
+// ../../clients/typescript/src/fallback.ts
+import { readFileSync as readFileSync3, statSync as statSync2 } from "node:fs";
+import { homedir, userInfo } from "node:os";
+var ENDPOINT = "http://127.0.0.1:8476";
+var SAME_SERVER = /^(http:\/\/)?(127\.0\.0\.1|localhost):8476\/?$/;
+var ASSIGNMENT = /^[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)/gm;
+var FILE_BYTES_MAX = 64 * 1024;
+var CONFIG_DIRECTORIES = [
+  () => `${homedir()}/.config/ticketlock`,
+  () => `/etc/ticketlock/users/${userInfo().username}`,
+  () => "/etc/ticketlock"
+];
+function fallbackEndpoint() {
+  const problem = describeOtherServer();
+  if (problem) {
+    throw new TypeError(
+      `no endpoint is configured, but ${problem}, or pass an endpoint (${ENDPOINT} for a local server)`
+    );
+  }
+  return ENDPOINT;
+}
+function describeOtherServer() {
+  for (const directory of CONFIG_DIRECTORIES) {
+    try {
+      const file = `${directory()}/client.env`;
+      const text2 = readSmallFile(file);
+      if (text2.includes("\0")) {
+        return `${file} may point to another server, but is ${NOT_UTF8}`;
+      }
+      if (namesOtherServer(text2)) {
+        return `${file} points to another server; load that file into the environment`;
+      }
+    } catch {
+    }
+  }
+  return void 0;
+}
+function readSmallFile(file) {
+  const status = statSync2(file);
+  if (!status.isFile() || status.size > FILE_BYTES_MAX) {
+    return "";
+  }
+  return readFileSync3(file, "utf8");
+}
+function namesOtherServer(text2) {
+  const assignments = [...text2.matchAll(ASSIGNMENT)];
+  return assignments.some(([, value = ""]) => !SAME_SERVER.test(value));
+}
+
 // ../../clients/typescript/src/hooks.ts
 import * as tls3 from "node:tls";
 var RESERVED_HEADER = /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
@@ -5475,6 +5468,9 @@ function ownTlsSource(options) {
     );
   }
   return () => settings;
+}
+function hasAuthorization(headers) {
+  return isObject(headers) && Object.keys(headers).some((name) => name.toLowerCase() === "authorization");
 }
 function addHeaders(metadata, headers, token) {
   if (!isObject(headers)) {
@@ -5524,6 +5520,78 @@ function checkRecord(name, value) {
   if (Symbol.iterator in value) {
     throw new TypeError(`${name}: expected a plain object`);
   }
+}
+
+// ../../clients/typescript/src/invitation.ts
+import { createHash, X509Certificate as X509Certificate2 } from "node:crypto";
+var START = "tli1_";
+var DAMAGED = "the invitation is truncated or corrupt; copy the whole line again";
+function invitationFor(endpoints) {
+  const text2 = process.env.TICKETLOCK_INVITATION?.trim();
+  if (!text2) {
+    return void 0;
+  }
+  try {
+    const invitation = parseInvitation(text2);
+    return listsAll(invitation, endpoints) ? invitation : void 0;
+  } catch (error) {
+    if (endpoints.length > 0) {
+      return void 0;
+    }
+    throw new TypeError(`TICKETLOCK_INVITATION: ${error.message}`, {
+      cause: error
+    });
+  }
+}
+function listsAll(invitation, urls) {
+  return urls.every((url) => invitation.endpoints.includes(withPort(url)));
+}
+function parseInvitation(text2) {
+  const line = text2.replace(/[^\w.-]/g, "");
+  const start = line.indexOf(START);
+  if (start < 0) {
+    throw new Error(
+      /^tli\d+_/.test(line) ? "the invitation uses a newer format; upgrade the Ticketlock library or action that reads it" : `the invitation does not start with ${START}; use the whole line printed by \`ticketlock invite\``
+    );
+  }
+  const [, content = "", checksum, rest = ""] = /^([^.]*)\.(.{8})(.*)/.exec(line.slice(start + START.length)) ?? [];
+  if (checksum !== createHash("sha256").update(content).digest("hex").slice(0, 8)) {
+    throw new Error(DAMAGED);
+  }
+  if (rest.includes(START)) {
+    throw new Error("found multiple invitations; use only one");
+  }
+  try {
+    return decode(content);
+  } catch {
+    throw new Error(DAMAGED);
+  }
+}
+function decode(content) {
+  const json = Buffer.from(content, "base64url").toString();
+  const { endpoints, token, authorities, expires } = JSON.parse(
+    json
+  );
+  const isEncrypted2 = endpoints.every(
+    (url) => /^https:\/\/[\w.:[\]-]+$/.test(url)
+  );
+  const isToken = typeof token === "string" && /^[!-~]+$/.test(token);
+  if (endpoints.length === 0 || !isEncrypted2 || !isToken) {
+    throw new Error(DAMAGED);
+  }
+  const certificates = authorities.map(
+    (der) => new X509Certificate2(Buffer.from(der, "base64")).toString()
+  );
+  return {
+    endpoints: endpoints.map(withPort),
+    token,
+    ca: certificates.join("") || void 0,
+    expires: expires ?? void 0
+  };
+}
+function withPort(url) {
+  const trimmed = url.trim().replace(/\/+$/, "");
+  return /:\d+$/.test(trimmed) ? trimmed : `${trimmed}:443`;
 }
 
 // ../../clients/typescript/src/leases.ts
@@ -7282,7 +7350,11 @@ var Client = class {
     options = toObject("options", options);
     CLIENT_OPTIONS.check(options);
     checkCredentials(options);
-    const urls = listEndpoints(endpoints);
+    let urls = listEndpoints(endpoints);
+    const invitation = invitationFor(urls);
+    if (urls.length === 0) {
+      urls = invitation?.endpoints ?? [fallbackEndpoint()];
+    }
     this.owner = toText(
       "owner",
       options.owner ?? `${hostname()}/${process.pid}`
@@ -7294,11 +7366,15 @@ var Client = class {
     ) ?? Infinity;
     const followsPartitions = toFlag("followPartitions", options.followPartitions) ?? false;
     const observer = options.observer ? new Observer(options.observer) : void 0;
-    const token = ownTokenSource(options, this.timeoutMs) ?? tokenSource(options, urls.map(parseEndpoint));
+    const token = ownTokenSource(options, this.timeoutMs) ?? tokenSource(
+      options,
+      urls.map(parseEndpoint),
+      hasAuthorization(options.headers) ? void 0 : invitation
+    );
     addHeaders(this.metadata, options.headers, token);
     const identity = {
       token,
-      tls: ownTlsSource(options) ?? tlsSource(options),
+      tls: ownTlsSource(options) ?? tlsSource(options, invitation),
       metadata: this.metadata,
       hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0
     };
@@ -7557,9 +7633,6 @@ function tryGit(...command) {
     return void 0;
   }
 }
-
-// src/invitation.ts
-var BYTES_MAX = 64 * 1024;
 
 // src/runner.ts
 import { randomUUID } from "node:crypto";

@@ -9,33 +9,19 @@ import { basename, join } from "node:path";
 // src/inputs.ts
 import { X509Certificate as X509Certificate2 } from "node:crypto";
 
-// src/checkout.ts
-import { execFileSync } from "node:child_process";
-function git(...command) {
-  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
-  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
-  return execFileSync("git", [...options, ...command], {
-    encoding: "utf8",
-    stdio: "pipe"
-  }).trim();
-}
-
-// src/invitation.ts
+// ../../clients/typescript/src/invitation.ts
 import { createHash, X509Certificate } from "node:crypto";
-var BYTES_MAX = 64 * 1024;
 var START = "tli1_";
 var DAMAGED = "the invitation is truncated or corrupt; copy the whole line again";
+function listsAll(invitation2, urls) {
+  return urls.every((url) => invitation2.endpoints.includes(withPort(url)));
+}
 function parseInvitation(text) {
-  if (Buffer.byteLength(text) > BYTES_MAX) {
-    throw new Error(
-      `the invitation exceeds the size limit of ${BYTES_MAX / 1024} KiB`
-    );
-  }
   const line = text.replace(/[^\w.-]/g, "");
   const start = line.indexOf(START);
   if (start < 0) {
     throw new Error(
-      /^tli\d+_/.test(line) ? "the invitation uses a newer format; upgrade the action" : `the invitation does not start with ${START}; use the whole line printed by \`ticketlock invite\``
+      /^tli\d+_/.test(line) ? "the invitation uses a newer format; upgrade the Ticketlock library or action that reads it" : `the invitation does not start with ${START}; use the whole line printed by \`ticketlock invite\``
     );
   }
   const [, content = "", checksum, rest = ""] = /^([^.]*)\.(.{8})(.*)/.exec(line.slice(start + START.length)) ?? [];
@@ -59,18 +45,34 @@ function decode(content) {
   const isEncrypted = endpoints.every(
     (url) => /^https:\/\/[\w.:[\]-]+$/.test(url)
   );
-  if (endpoints.length === 0 || !isEncrypted || !token.trim()) {
+  const isToken = typeof token === "string" && /^[!-~]+$/.test(token);
+  if (endpoints.length === 0 || !isEncrypted || !isToken) {
     throw new Error(DAMAGED);
   }
   const certificates2 = authorities.map(
     (der) => new X509Certificate(Buffer.from(der, "base64")).toString()
   );
   return {
-    endpoints,
+    endpoints: endpoints.map(withPort),
     token,
     ca: certificates2.join("") || void 0,
     expires: expires ?? void 0
   };
+}
+function withPort(url) {
+  const trimmed = url.trim().replace(/\/+$/, "");
+  return /:\d+$/.test(trimmed) ? trimmed : `${trimmed}:443`;
+}
+
+// src/checkout.ts
+import { execFileSync } from "node:child_process";
+function git(...command) {
+  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
+  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+  return execFileSync("git", [...options, ...command], {
+    encoding: "utf8",
+    stdio: "pipe"
+  }).trim();
 }
 
 // src/mistakes.ts
@@ -265,8 +267,7 @@ function endpoint(invited) {
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
-  const urls = text.split(",").map((url) => url.trim().replace(/\/$/, ""));
-  if (!urls.every((url) => invited.endpoints.includes(url))) {
+  if (!listsAll(invited, text.split(","))) {
     throw invalid(
       "endpoint",
       "the invitation is for a different server; remove either `endpoint` or `invitation`"

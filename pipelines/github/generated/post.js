@@ -5,9 +5,6 @@ import { rmSync } from "node:fs";
 import { connect } from "node:net";
 import { json } from "node:stream/consumers";
 
-// src/invitation.ts
-var BYTES_MAX = 64 * 1024;
-
 // src/runner.ts
 function log(text) {
   console.log(`Ticketlock: ${toLine(text)}`);

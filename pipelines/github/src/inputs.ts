@@ -2,8 +2,12 @@
 
 import { X509Certificate } from "node:crypto";
 
+import {
+  type Invitation,
+  listsAll,
+  parseInvitation,
+} from "../../../clients/typescript/src/invitation.js";
 import { git } from "./checkout.js";
-import { type Invitation, parseInvitation } from "./invitation.js";
 import { findShellSyntax, findUnknownInput, isPeriod } from "./mistakes.js";
 import { mask } from "./runner.js";
 
@@ -107,8 +111,7 @@ function endpoint(invited: Invitation | undefined): string {
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
-  const urls = text.split(",").map((url) => url.trim().replace(/\/$/, ""));
-  if (!urls.every((url) => invited.endpoints.includes(url))) {
+  if (!listsAll(invited, text.split(","))) {
     throw invalid(
       "endpoint",
       "the invitation is for a different server; remove either `endpoint` or `invitation`",

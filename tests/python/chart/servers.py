@@ -20,6 +20,7 @@ from support.certificates import create_certificate
 from support.commands import run
 from support.containers import VARIABLES, address_warnings
 from support.etcd import ETCDCTL, running_etcd
+from support.invitations import invitation_line, token_of
 from support.paths import ROOT
 from support.postgres import (
     ENVIRONMENT,
@@ -270,34 +271,24 @@ class ServersTest(unittest.TestCase):
             run(binary("TICKETLOCK_BIN"), "ls", env=system)
 
     def test_the_guide_connects_a_service(self) -> None:
-        """Its access token is accepted for the command in the notes. Only the certificate is not that of the guide."""
+        """Its access token is accepted for the command in the notes. Only the address and the certificate are not those of the guide."""
         create_files(self.folder)
         access = self.folder / "locks/access.toml"
         self.secrets["access"] = {"access.toml": access.read_text()}
-        shutil.copy(self.folder / "server.crt", self.folder / "locks/ca.pem")
         (pod,) = self.install(SECURE)
 
         deployment = yaml.safe_load(example("kind: Deployment"))
         kubernetes_validate.validate(deployment, "1.25", strict=True)
-        specification = deployment["spec"]["template"]["spec"]
-        (volume,) = specification["volumes"]
-        (container,) = specification["containers"]
-        (mount,) = container["volumeMounts"]
-        create = f"create secret generic {volume['secret']['secretName']} --from-file"
-        (files,) = re.findall(rf"{create} (\S+)", example(create))
-        mounted = self.folder / "mounted"
-        mounted.mkdir()
-        for file in files.split(","):
-            shutil.copy(self.folder / file, mounted)
+        (container,) = deployment["spec"]["template"]["spec"]["containers"]
+        (variable,) = container["env"]
+        secret = variable["valueFrom"]["secretKeyRef"]
+        create = f"create secret generic {secret['name']} --from-file"
+        self.assertIn(f"{create} {secret['key']}\n", example(create))
 
-        variables = {
-            it["name"]: it["value"].replace(mount["mountPath"], str(mounted))
-            for it in container["env"]
-        }
-        notes = Release(SECURE, "ticketlock", "default").notes
-        self.assertIn(f"ENDPOINT={variables['TICKETLOCK_ENDPOINT']}\n", notes)
-        variables["TICKETLOCK_ENDPOINT"] = self.client["TICKETLOCK_ENDPOINT"]
-        self.client = {**variables, "PATH": os.environ["PATH"]}
+        token = token_of((self.folder / secret["key"]).read_text())
+        endpoints = [self.client["TICKETLOCK_ENDPOINT"]]
+        line = invitation_line(endpoints, [self.folder / "server.crt"], token, None)
+        self.client = {variable["name"]: line, "PATH": os.environ["PATH"]}
         (command,) = re.findall(r"ticketlock (lock .*)", pod.release.notes)
         self.assertEqual(self.command(*command.split()), "locked\n")
 

@@ -100,6 +100,9 @@ def write_credentials(folder: Path) -> str:
     write_token(folder / "powerless", "bob", "access.toml")
     write_token(folder / "removed", "ann", "earlier/access.toml")
     (folder / "empty").touch()
+    joined = folder / "joined/.config/ticketlock/client.env"
+    joined.parent.mkdir(parents=True)
+    joined.write_text("TICKETLOCK_ENDPOINT=https://locks.test:1\n")
     write_bundles(folder)
     for form, save in FORMS.items():
         (folder / form).mkdir()

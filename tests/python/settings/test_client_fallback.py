@@ -1,4 +1,4 @@
-"""Goal: a library without an endpoint uses the local server, and warns once if the machine was set up for another one."""
+"""Goal: a library without an endpoint uses the local server, but fails if the machine was set up for another one."""
 
 import asyncio
 import os
@@ -10,7 +10,7 @@ from pathlib import Path
 from subprocess import PIPE
 
 from agents.clients import PROGRAMS, PYTHON_CLIENT
-from processes import Server
+from processes import Server, binary
 from support.commands import run
 
 from settings.site import enter_own_network
@@ -53,6 +53,8 @@ class FallbackTest(unittest.TestCase):
     def test_a_file_in_utf16_is_not_passed_over(self) -> None:
         write(self.user_file, JOINED, "utf-16")
         self.check(self.user_file, claim="(points|may point)")
+        write(self.user_file, JOINED, "utf-16-le")
+        self.check(self.user_file, claim="(points|may point)")
 
     def test_the_file_of_an_account_without_a_home(self) -> None:
         write(ACCOUNT_FILE, JOINED, "utf-8-sig")
@@ -66,8 +68,35 @@ class FallbackTest(unittest.TestCase):
         write(MACHINE_FILE, f"# A comment.\n{JOINED}")
         self.check(MACHINE_FILE)
 
-    def test_an_invitation(self) -> None:
-        self.check("TICKETLOCK_INVITATION", TICKETLOCK_INVITATION="tli1_secret")
+    def test_an_invitation_leads_to_its_server_instead_of_the_local_one(self) -> None:
+        ticketlock = binary("TICKETLOCK_BIN")
+        folder = f"--dir={self.home}/server"
+        run(ticketlock, "init", folder, "locks.test:9476")
+        invitation = run(ticketlock, "invite", folder, "ann", "--prefix=jobs/").stdout
+        settings = f"--config={self.home}/server/ticketlock.toml"
+        self.enterContext(Server(settings, listen="0.0.0.0:9476"))
+
+        variables = {"TICKETLOCK_INVITATION": invitation}
+        for library in LIBRARIES:
+            with self.subTest(library):
+                self.assertIsNone(self.lock(PROGRAMS[library], variables))
+                # The local server would grant this key.
+                error = self.lock(PROGRAMS[library], variables, key="other")
+                self.assertRegex(error, "ann.* may not acquire")
+
+    def test_rust_without_use_environment(self) -> None:
+        program = [*PROGRAMS["Rust"], "no-environment"]
+        self.assertIsNone(self.lock(program, {"TICKETLOCK_INVITATION": ""}))
+
+        error = self.lock(program, {"TICKETLOCK_INVITATION": "tli1_secret"})
+        self.assertRegex(
+            error, "TICKETLOCK_INVITATION is set.*use_environment.*endpoint"
+        )
+        self.assertNotIn("tli1_", error)
+
+        write(self.user_file, JOINED)
+        error = self.lock(program, {})
+        self.assertRegex(error, "client.env.*load that file.*use_environment.*endpoint")
 
     def test_files_that_name_no_other_server(self) -> None:
         write(self.user_file, f"# {JOINED}TICKETLOCK_ENDPOINT=localhost:8476\r\n")
@@ -80,24 +109,28 @@ class FallbackTest(unittest.TestCase):
         self.check(None, TICKETLOCK_ENDPOINT="http://127.0.0.1:8476")
 
     def check(
-        self, source: Path | str | None, claim: str = "points", **variables: str
+        self, source: Path | None, claim: str = "points", **variables: str
     ) -> None:
-        """Expects one warning that names the source, or none without one."""
+        """Expects an error that names the source, or a lock without one."""
         for library in LIBRARIES:
             with self.subTest(library):
-                output = asyncio.run(self.lock_with_two_clients(library, variables))
-                warnings = output.count("the client uses http://127.0.0.1:8476")
-                self.assertEqual(warnings, 1 if source else 0, output)
-                self.assertNotIn("tli1_", output)
+                error = self.lock(PROGRAMS[library], variables)
                 if source:
                     name = re.escape(str(source))
-                    self.assertRegex(
-                        output, f"although {name} {claim} to another server"
-                    )
+                    advice = f"but {name} {claim} to another server.*pass an endpoint"
+                    self.assertRegex(error or "granted", advice)
+                else:
+                    self.assertIsNone(error)
 
-    async def lock_with_two_clients(
-        self, library: str, variables: dict[str, str]
-    ) -> str:
+    def lock(
+        self, program: list, variables: dict[str, str], key: str = "jobs/a"
+    ) -> str | None:
+        """Returns the error, or `None` if the lock is granted."""
+        return asyncio.run(self.probe(program, variables, key))
+
+    async def probe(
+        self, program: list, variables: dict[str, str], key: str
+    ) -> str | None:
         environment = {
             "PATH": os.environ["PATH"],
             "HOME": self.home,
@@ -107,7 +140,7 @@ class FallbackTest(unittest.TestCase):
         }
         process = await asyncio.create_subprocess_exec(
             *AS_NOBODY,
-            *PROGRAMS[library],
+            *program,
             env=environment,
             stdin=PIPE,
             stdout=PIPE,
@@ -117,8 +150,6 @@ class FallbackTest(unittest.TestCase):
         endpoints = variables.get("TICKETLOCK_ENDPOINT", ",")
         agent = AgentProgram(process)
         try:
-            for name in ("first", "second"):
-                self.assertIsNone(await agent.request("probe", name, endpoints))
+            return await agent.request("probe", key, endpoints)
         finally:
-            output = await agent.stop()
-        return output
+            await agent.stop()

@@ -19,6 +19,7 @@ from subprocess import DEVNULL, PIPE, STDOUT
 
 from agents.clients import COMMAND, PROGRAMS, PYTHON_CLIENT
 from processes import binary
+from support.invitations import invitation_line
 from support.paths import ROOT
 
 from settings.site import (
@@ -53,6 +54,7 @@ class Case:
     endpoint: str = ""
     server: str = ""
     settings: dict[str, str] = field(default_factory=dict)
+    invitation: dict = field(default_factory=dict)
     error: str = ""
     proxy_port: int = 3128
     login: str = ""
@@ -64,7 +66,10 @@ def shared_cases() -> list[Case]:
     cases = []
     for group_name, group in TABLE["groups"].items():
         for name, fields in group["cases"].items():
-            cases.append(Case(f"{group_name}/{name}", group["variables"], **fields))
+            variables = group["variables"] | fields.get("variables", {})
+            cases.append(
+                Case(f"{group_name}/{name}", **fields | {"variables": variables})
+            )
     return cases
 
 
@@ -234,10 +239,10 @@ class SettingsTest(unittest.TestCase):
                     "language": client.lower(),
                 }
                 attempt = Attempt(case, entrance, placeholders)
+                self.add_invitation(attempt)
                 attempts.append(attempt)
-                by_variables.setdefault(
-                    repr(attempt.fill_all(case.variables)), []
-                ).append(attempt)
+                variables = repr(self.environment_of(attempt))
+                by_variables.setdefault(variables, []).append(attempt)
             for group in by_variables.values():
                 if client == COMMAND:
                     tasks.create_task(self.try_commands(group))
@@ -245,14 +250,32 @@ class SettingsTest(unittest.TestCase):
                     tasks.create_task(self.try_agent(client, group, starts))
         return attempts
 
+    def add_invitation(self, attempt: Attempt) -> None:
+        fields = attempt.case.invitation
+        endpoints = fields.get("endpoints", ["https://locks.test:{port}"])
+        line = invitation_line(
+            [attempt.fill(url) for url in endpoints],
+            [self.folder / name for name in fields.get("ca", ["ca.pem"])],
+            fields.get("token", self.token),
+            fields.get("expires"),
+        )
+        middle = len(line) // 2
+        attempt.placeholders |= {
+            "invitation": line,
+            "start": line[:middle],
+            "end": line[middle:],
+        }
+
     def environment_of(self, attempt: Attempt) -> dict[str, str]:
-        return {
+        environment = {
             "PATH": os.environ["PATH"],
             "PYTHONPATH": str(PYTHON_CLIENT),
             "PYTHONDONTWRITEBYTECODE": "1",
-            "TICKETLOCK_ENDPOINT": f"http://{self.servers['plain'].grpc}",
-            **attempt.fill_all(attempt.case.variables),
         }
+        if attempt.case.endpoint:
+            # An agent also creates a client without arguments, which such a case does not use.
+            environment["TICKETLOCK_ENDPOINT"] = f"http://{self.servers['plain'].grpc}"
+        return environment | attempt.fill_all(attempt.case.variables)
 
     async def try_agent(
         self, client: str, attempts: list[Attempt], starts: asyncio.Semaphore
@@ -348,7 +371,8 @@ class SettingsTest(unittest.TestCase):
         ):
             problems.append(f"the error lacks {case.error!r}: {error[:300]}")
         login = base64.b64encode(case.login.encode()).decode()
-        for secret in (SECRET, self.token, login):
+        invitation_part = attempt.placeholders["start"][-20:]
+        for secret in (SECRET, self.token, login, invitation_part):
             if secret and secret in attempt.output:
                 problems.append(f"the output of its program contains {secret}")
 

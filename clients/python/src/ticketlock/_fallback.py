@@ -1,16 +1,16 @@
 """The default endpoint, for a client that was configured without one.
 
-Locks on a local server do not exclude locks on the team's server, so the client warns
-if this machine was set up for another server.
+Locks on a local server do not exclude locks on the team's server, so there is no default
+if this machine was set up for another server. The client does not use the files of
+`ticketlock join` by itself, because that would send a developer's test run to
+production.
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import re
-import threading
 
 from ticketlock._files import NOT_UTF8
 
@@ -20,28 +20,19 @@ _ASSIGNMENT = re.compile(
     rb"""(?:^|[\r\n])[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)"""
 )
 _FILE_BYTES_MAX = 64 * 1024
-# Acquired by the first warning and never released.
-_warned = threading.Lock()
 
 
 def endpoint() -> str:
-    """Returns the default endpoint. Logs the warning at most once per process."""
-    unused = _describe_unused_server()
-    if unused and _warned.acquire(blocking=False):
-        logging.getLogger("ticketlock").warning(
-            "TICKETLOCK_ENDPOINT is not set, so the client uses %s, although %s",
-            _ENDPOINT,
-            unused,
+    """Returns the default endpoint. Fails if a file of `join` names another server."""
+    if problem := _describe_other_server():
+        raise ValueError(
+            f"no endpoint is configured, but {problem}, "
+            f"or pass an endpoint ({_ENDPOINT} for a local server)"
         )
     return _ENDPOINT
 
 
-def _describe_unused_server() -> str | None:
-    if os.environ.get("TICKETLOCK_INVITATION", "").strip():
-        return (
-            "TICKETLOCK_INVITATION points to another server; "
-            "pass the invitation to `ticketlock join` and load the resulting client.env"
-        )
+def _describe_other_server() -> str | None:
     for folder in _join_directories():
         file = f"{folder}/client.env"
         content = _read(file)

@@ -10,6 +10,9 @@ USE_HTTPS = "if the server uses TLS, use an https:// endpoint"
 SEE_SERVER_LOG = (
     'if the server uses mutual TLS, search its log for "client certificate rejected"'
 )
+_CHECK_INVITATION = (
+    "if you use TICKETLOCK_INVITATION, check that it is current and lists this endpoint"
+)
 
 # OpenSSL's certificate verification error codes, from x509_vfy.h.
 _NOT_YET_VALID = 9
@@ -36,7 +39,8 @@ def for_handshake(error: ssl.SSLError) -> str | None:
         return (
             "set ca (TICKETLOCK_CA) to the server's CA certificate, "
             "add that certificate to your TLS configuration, "
-            "or run `ticketlock join` and load the resulting client.env"
+            "or run `ticketlock join` and load the resulting client.env; "
+            + _CHECK_INVITATION
         )
     return None
 
@@ -53,6 +57,7 @@ def with_token_remedy(reason: str, message: str) -> str:
     if reason == "PERMISSION_DENIED" and message.endswith(_ANONYMOUS):
         return (
             f"{message}; set TICKETLOCK_TOKEN_FILE to an access token file, "
-            "or run `ticketlock join` and load the resulting client.env"
+            "or run `ticketlock join` and load the resulting client.env; "
+            + _CHECK_INVITATION
         )
     return message

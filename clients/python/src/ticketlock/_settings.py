@@ -17,7 +17,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import certifi
 
-from ticketlock import _fallback, _files, _headers
+from ticketlock import _fallback, _files, _headers, _invitation
 from ticketlock._names import Names
 from ticketlock._reloads import Reload
 
@@ -69,7 +69,7 @@ class Settings:
         self.token_of_function: str | None = None
         self._ssl_context = ssl_context
         self._headers = _headers.checked(headers)
-        may_inherit_file = token not in ("", b"") and not token_function
+        may_inherit_token = token not in ("", b"") and not token_function
         if isinstance(token, bytes):
             token = token.decode(errors="replace")
         if not token and not token_file and not token_function:
@@ -80,11 +80,10 @@ class Settings:
             self._token_file = Path(token_file).absolute()
             self._token = _read_token(self._token_file)
         self.token_reload = Reload(self.reread_token_file, _TOKEN_WAIT_SECONDS)
-        listed = (
-            _split(urls or "")
-            or _split(_variable("TICKETLOCK_ENDPOINT"))
-            or [_fallback.endpoint()]
-        )
+        listed = _split(urls or "") or _split(_variable("TICKETLOCK_ENDPOINT"))
+        invitation = _invitation.from_environment(listed)
+        if not listed:
+            listed = invitation.endpoints if invitation else [_fallback.endpoint()]
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
         # For each endpoint, whether the next connection tries the proxy first.
         self.prefers_proxy: dict[SplitResult, bool] = {}
@@ -92,7 +91,7 @@ class Settings:
         # The store ID from the latest `Welcome`, keyed by each partition's endpoints.
         self.store_ids: dict[tuple[SplitResult, ...], bytes] = {}
         inherited = _variable("TICKETLOCK_TOKEN_FILE")
-        if inherited and may_inherit_file and not self._token:
+        if inherited and may_inherit_token and not self._token:
             self._inherit_token_file(inherited)
         if "authorization" in self._headers and self._has_token():
             raise ValueError(
@@ -100,6 +99,9 @@ class Settings:
                 "either remove the header, or remove the token from both the options "
                 "and the environment"
             )
+        if invitation and may_inherit_token and "authorization" not in self._headers:
+            self._token = self._token or invitation.token
+        self._invited_cas = invitation.authorities if invitation else b""
         # Use absolute paths, because the application may change its working directory
         # before the files are reloaded.
         self._ca = _absolute(ca or _variable("TICKETLOCK_CA"))
@@ -200,14 +202,7 @@ class Settings:
     def _read_tls(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        if self._ca:
-            _files.check_pem(self._ca, _CA)
-        else:
-            context.load_default_certs()
-        with _files.reading(_CA, "a PEM file with certificates"):
-            # Fall back to certifi, because minimal container images and Python on macOS
-            # have no system CAs.
-            context.load_verify_locations(self._ca or certifi.where())
+        self._load_cas(context)
 
         if self._cert_key and not self._cert:
             raise ValueError(f"{_CERT}: there is a key but no certificate; set both")
@@ -219,6 +214,20 @@ class Settings:
             ):
                 context.load_cert_chain(self._cert, self._cert_key or None, password="")
         return context
+
+    def _load_cas(self, context: ssl.SSLContext) -> None:
+        if self._ca:
+            _files.check_pem(self._ca, _CA)
+        elif self._invited_cas:
+            with _files.reading(_invitation.VARIABLE, "valid CA certificates"):
+                context.load_verify_locations(cadata=self._invited_cas)
+            return
+        else:
+            context.load_default_certs()
+        with _files.reading(_CA, "a PEM file with certificates"):
+            # Fall back to certifi, because minimal container images and Python on macOS
+            # have no system CAs.
+            context.load_verify_locations(self._ca or certifi.where())
 
     def _inherit_token_file(self, file: str) -> None:
         if not all(map(_protects_token, self.endpoints)):

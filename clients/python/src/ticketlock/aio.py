@@ -88,7 +88,7 @@ class Client:
     Args:
         endpoints: The server's URL, or the URLs of an active server and its standbys,
             which must share one database. The client finds the active server. Default:
-            TICKETLOCK_ENDPOINT.
+            TICKETLOCK_ENDPOINT. See "Invitation" below.
         owner: The owner name that other users see on this client's locks. Default: the
             hostname and process ID.
         token: The access token. Default: TICKETLOCK_TOKEN.
@@ -131,6 +131,11 @@ class Client:
     `run_many` reports `granted` only once it holds all its keys, and otherwise `refused`
     for all of them. `lead` reports each attempt to become the leader as a separate
     request. Re-entries, `renew` and `unlock_token` report nothing.
+
+    Invitation: TICKETLOCK_INVITATION supplies the endpoints, access token and CAs that
+    no argument or other variable sets. It is ignored unless it lists all your endpoints.
+    Without endpoints or an invitation, the client uses http://127.0.0.1:8476, or raises
+    `ValueError` if `ticketlock join` has set up this machine for another server.
 
     Credential files: Save them as UTF-8. If one is unusable, the constructor raises
     `OSError` or `ValueError`, even if its path comes from the environment. If a file

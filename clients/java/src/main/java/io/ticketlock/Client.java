@@ -77,8 +77,11 @@ public final class Client implements AutoCloseable {
   private final Map<ReentrantKeyLock.Holder, Deque<Lock>> entries = new ConcurrentHashMap<>();
 
   /**
-   * Creates a client for the servers in the TICKETLOCK_ENDPOINT environment variable, or for {@code
-   * http://127.0.0.1:8476} if it is not set.
+   * Creates a client for the servers in the TICKETLOCK_ENDPOINT environment variable, or else for
+   * those in TICKETLOCK_INVITATION. Without either, it uses {@code http://127.0.0.1:8476}.
+   *
+   * @throws IllegalArgumentException if neither variable is set, but {@code ticketlock join} has
+   *     set up this machine for another server
    */
   public Client() {
     this("");

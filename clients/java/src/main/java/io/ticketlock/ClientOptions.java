@@ -20,6 +20,9 @@ import javax.net.ssl.SSLContext;
 /**
  * Configuration for a {@link Client}.
  *
+ * <p>The TICKETLOCK_INVITATION environment variable supplies the endpoints, access token and CAs
+ * that no option or other variable sets. It is ignored unless it lists all your endpoints.
+ *
  * <h2>HTTP proxies</h2>
  *
  * <p>HTTP proxies are configured outside this class. The first rule that applies wins:

@@ -6,13 +6,13 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.regex.Pattern;
 
 /**
  * The default endpoint, for a client that has none configured. Locks on a local server do not
- * exclude those on a team's shared server, so the client warns if this machine was set up for a
- * different server.
+ * exclude those on a team's shared server, so there is no default if this machine was set up for a
+ * different server. The client does not use the files of {@code ticketlock join} by itself, because
+ * that would send a developer's test run to production.
  */
 final class Fallback {
   private static final Endpoint ENDPOINT = Endpoint.parse("http://127.0.0.1:8476");
@@ -20,25 +20,21 @@ final class Fallback {
   private static final Pattern ASSIGNMENT =
       Pattern.compile("(?m)^[^#\\w\\n]*(?:export +)?TICKETLOCK_ENDPOINT=[\"']?([^\\s\"']+)");
   private static final int FILE_BYTES_MAX = 64 << 10;
-  private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
   private Fallback() {}
 
-  /** Returns the default endpoint. Warns at most once per process. */
-  static Endpoint endpoint(System.Logger log) {
-    String unused = describeUnusedServer();
-    if (!unused.isEmpty() && !HAS_WARNED.getAndSet(true)) {
-      String choice = "TICKETLOCK_ENDPOINT is not set, so the client uses " + ENDPOINT;
-      log.log(System.Logger.Level.WARNING, choice + ", although " + unused);
+  /** Throws if a file of {@code ticketlock join} names another server. */
+  static Endpoint endpoint() {
+    String problem = describeOtherServer();
+    if (!problem.isEmpty()) {
+      throw new IllegalArgumentException(
+          "no endpoint is configured, but %s, or pass an endpoint (%s for a local server)"
+              .formatted(problem, ENDPOINT));
     }
     return ENDPOINT;
   }
 
-  private static String describeUnusedServer() {
-    if (!ClientOptions.variable("TICKETLOCK_INVITATION").isEmpty()) {
-      return "TICKETLOCK_INVITATION points to another server; pass the invitation to"
-          + " `ticketlock join` and load the resulting client.env";
-    }
+  private static String describeOtherServer() {
     for (String directory : joinDirectories()) {
       File file = new File(directory, "client.env");
       String text = read(file);

@@ -17,6 +17,9 @@ final class Remedies {
   private static final String USE_HTTP = "if the server does not use TLS, use an http:// endpoint";
   private static final String SEE_SERVER_LOG =
       "if the server uses mutual TLS, search its log for \"client certificate rejected\"";
+  private static final String JOIN_OR_INVITATION =
+      "run `ticketlock join` and load the resulting client.env; if you use TICKETLOCK_INVITATION,"
+          + " check that it is current and lists this endpoint";
 
   /** The server indicates a missing access token only through this message suffix. */
   private static final String ANONYMOUS = "clients without a token are anonymous";
@@ -32,8 +35,8 @@ final class Remedies {
     }
     if (reason.equals("PERMISSION_DENIED") && message.endsWith(ANONYMOUS)) {
       return message
-          + "; set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join`"
-          + " and load the resulting client.env";
+          + "; set TICKETLOCK_TOKEN_FILE to an access token file, or "
+          + JOIN_OR_INVITATION;
     }
     return message;
   }
@@ -85,7 +88,8 @@ final class Remedies {
     }
     if (isUnknownCa(cause)) {
       return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your"
-          + " TLS configuration, or run `ticketlock join` and load the resulting client.env";
+          + " TLS configuration, or "
+          + JOIN_OR_INVITATION;
     }
     return null;
   }

@@ -30,13 +30,15 @@ final class Settings {
   private final Tls tls;
 
   Settings(String endpoints, ClientOptions options) {
-    this.endpoints = chooseEndpoints(endpoints);
+    List<Endpoint> own = ownEndpoints(endpoints);
+    Invitation invitation = Invitation.fromEnvironment(own);
+    this.endpoints = own.isEmpty() ? defaultEndpoints(invitation) : own;
     owner = options.owner;
     timeout = Clock.nanos(options.timeout);
     followsPartitions = options.followsPartitions;
     observer = options.observer == null ? null : new Observer(options.observer);
-    tls = new Tls(options, log);
-    token = new Token(options, this.endpoints, log);
+    tls = new Tls(options, invitation.authorities, log);
+    token = new Token(options, invitation.token, this.endpoints, log);
     headers = new Headers(options.headers, token.exists());
     // Load the TLS files now, so that the constructor fails if they are unusable.
     for (Endpoint endpoint : this.endpoints) {
@@ -69,19 +71,14 @@ final class Settings {
     return tls.credentials(endpoint.host(), log::warn);
   }
 
-  /**
-   * Returns the endpoints that the application passed, falling back to {@code TICKETLOCK_ENDPOINT}
-   * and then the default.
-   */
-  private static List<Endpoint> chooseEndpoints(String urls) {
-    List<Endpoint> endpoints = parseList(urls);
-    if (endpoints.isEmpty()) {
-      endpoints = parseList(ClientOptions.variable("TICKETLOCK_ENDPOINT"));
-    }
-    if (endpoints.isEmpty()) {
-      return List.of(Fallback.endpoint(LOG));
-    }
-    return endpoints;
+  /** Returns the endpoints that the application passed, or else {@code TICKETLOCK_ENDPOINT}. */
+  private static List<Endpoint> ownEndpoints(String urls) {
+    List<Endpoint> passed = parseList(urls);
+    return passed.isEmpty() ? parseList(ClientOptions.variable("TICKETLOCK_ENDPOINT")) : passed;
+  }
+
+  private static List<Endpoint> defaultEndpoints(Invitation invitation) {
+    return invitation.endpoints.isEmpty() ? List.of(Fallback.endpoint()) : invitation.endpoints;
   }
 
   private static List<Endpoint> parseList(String urls) {

@@ -50,6 +50,9 @@ final class Tls {
   private final String caSetting;
   private final Reloader<String> caFile;
 
+  /** The CAs of the invitation, which replace the default ones. Empty if they do not apply. */
+  private final List<Certificate> invitedCas;
+
   /** Null if no client certificate is configured. */
   private final Reloader<Identity> identityFiles;
 
@@ -65,9 +68,10 @@ final class Tls {
   /** The last warning logged, so that it is not logged again on every connection attempt. */
   private String warning = "";
 
-  Tls(ClientOptions options, Log log) {
+  Tls(ClientOptions options, List<Certificate> invitedCas, Log log) {
     own = options.sslContext == null ? null : ownCredentials(options);
     ca = options.ca;
+    this.invitedCas = ca.isEmpty() && options.isCaInherited ? invitedCas : List.of();
     caSetting = ca.isEmpty() ? "system CA certificates (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
     caFile = new Reloader<>(caSetting, this::readCa, log);
     String cert = options.cert;
@@ -169,8 +173,12 @@ final class Tls {
         CredentialFiles.readPem(cert, CERT_SETTING), CredentialFiles.readPem(key, CERT_SETTING));
   }
 
+  private boolean usesDefaultCas() {
+    return ca.isEmpty() && invitedCas.isEmpty();
+  }
+
   private String readCa() {
-    String file = ca.isEmpty() ? systemFile() : ca;
+    String file = usesDefaultCas() ? systemFile() : ca;
     return file.isEmpty() ? "" : CredentialFiles.readPem(file, caSetting);
   }
 
@@ -186,8 +194,8 @@ final class Tls {
 
   private TrustManager[] parseCaCertificates(String text) {
     try {
-      List<Certificate> certificates = new ArrayList<>();
-      if (ca.isEmpty()) {
+      List<Certificate> certificates = new ArrayList<>(invitedCas);
+      if (usesDefaultCas()) {
         certificates.addAll(
             List.of(((X509TrustManager) trustManagers(null)[0]).getAcceptedIssuers()));
       }

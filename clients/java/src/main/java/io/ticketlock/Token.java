@@ -22,7 +22,7 @@ final class Token {
 
   private String value = "";
 
-  Token(ClientOptions options, List<Endpoint> endpoints, Log log) {
+  Token(ClientOptions options, String invitedToken, List<Endpoint> endpoints, Log log) {
     if (options.tokenFunction != null) {
       if (!options.isTokenFileInherited || !options.isTokenInherited && !options.token.isEmpty()) {
         throw new IllegalArgumentException(
@@ -39,6 +39,10 @@ final class Token {
       file = new Reloader<>(FILE_SETTING, () -> read(path), log);
       file.reload();
       value = file.contents();
+    }
+    boolean hasOwnHeader = options.headers.containsKey("authorization");
+    if (value.isEmpty() && options.isTokenInherited && !hasOwnHeader) {
+      value = invitedToken;
     }
     endpoints.forEach(this::checkEncryption);
   }
