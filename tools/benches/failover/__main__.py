@@ -4,6 +4,8 @@ modes:
   signals      The active server receives a signal, while a busy client in each language locks and unlocks.
   unreachable  A proxy cuts all clients off from the active server, which still reaches its database. Idle holders with
                the default lease run beside the busy clients.
+  stall        The database stalls for 3 s, and each server has a link of 10 MB/s to it. The clients are those of
+               `unreachable`.
   load         `ticketlock bench` runs without and with a standby. Then the active server is killed under that load.
 
 columns:
@@ -12,6 +14,7 @@ columns:
   errors        The calls that failed. Their output goes to standard error.
   standby MB    The standby's resident memory before the signal.
   ... lost      The holders whose critical section was cancelled, or that lost their lock.
+  standby won  1 if the warm standby was active after the stall, and 0 if the previous active server was.
   ... µs        The CPU time of this process per lock/unlock cycle.
 
 A cell shows the range of all rounds, after the median if there are more than two. The client libraries are those of
@@ -32,8 +35,14 @@ from failover.databases import DATABASES, Database
 from failover.history import FULL_RECORDS, fill
 from failover.table import Tables
 
-MODES = {"signals": modes.signals, "unreachable": modes.unreachable, "load": modes.load}
-EVENTS = {"signals": modes.SIGNALS, "unreachable": list(CUTS), "load": []}
+MODES = {
+    "signals": modes.signals,
+    "unreachable": modes.unreachable,
+    "stall": modes.stall,
+    "load": modes.load,
+}
+EVENTS = {"signals": modes.SIGNALS, "unreachable": list(CUTS)}
+RECORDS = {"signals": [0, FULL_RECORDS], "stall": [FULL_RECORDS]}
 
 
 def parse_options() -> argparse.Namespace:
@@ -57,7 +66,7 @@ def parse_options() -> argparse.Namespace:
         "--records",
         nargs="+",
         type=int,
-        help=f"the sizes of the job history. Default: 0 and {FULL_RECORDS} for signals, otherwise 0",
+        help=f"the sizes of the job history. Default: 0 and {FULL_RECORDS} for signals, {FULL_RECORDS} for stall, otherwise 0",
     )
     parser.add_argument(
         "--events",
@@ -77,7 +86,7 @@ def parse_options() -> argparse.Namespace:
         "--holders",
         type=int,
         default=5,
-        help="unreachable: the number of holders for each client. Default: 5",
+        help="unreachable and stall: the number of holders for each client. Default: 5",
     )
     parser.add_argument(
         "--seconds",
@@ -88,15 +97,15 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_args()
 
     if options.records is None:
-        options.records = [0, FULL_RECORDS] if options.mode == "signals" else [0]
+        options.records = RECORDS.get(options.mode, [0])
     if options.events is None:
-        options.events = EVENTS[options.mode]
+        options.events = EVENTS.get(options.mode, [])
 
     for binary in options.binaries:
         if not binary.is_file():
             parser.error(f"{binary} is not a file; pass the path of a binary")
     for event in options.events:
-        if event not in EVENTS[options.mode]:
+        if event not in EVENTS.get(options.mode, []):
             parser.error(f"--mode {options.mode} has no event {event}")
     if not all(0 <= records <= FULL_RECORDS for records in options.records):
         parser.error(f"--records must be from 0 to {FULL_RECORDS}")

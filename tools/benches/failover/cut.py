@@ -1,12 +1,12 @@
 """A proxy in front of a server that can cut off all its clients, while the server still reaches its database."""
 
-import asyncio
 import contextlib
-import threading
-from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from proxy import Proxy
+
+from failover.loops import background_loop
 
 
 class Route(NamedTuple):
@@ -32,21 +32,12 @@ CUTS = {"silent": go_silent, "refused": refuse}
 
 @contextlib.contextmanager
 def route_to(address: str, cut: str) -> Iterator[Route]:
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever, daemon=True)
-    thread.start()
-
-    def call(coroutine: Coroutine[Any, Any, Any]) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-
     async def start() -> Proxy:
         return Proxy(address)
 
-    proxy = call(start())
-    try:
-        yield Route(f"http://{proxy.address}", lambda: call(CUTS[cut](proxy)))
-    finally:
-        call(proxy.close())
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+    with background_loop() as call:
+        proxy = call(start())
+        try:
+            yield Route(f"http://{proxy.address}", lambda: call(CUTS[cut](proxy)))
+        finally:
+            call(proxy.close())

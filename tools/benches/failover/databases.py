@@ -1,7 +1,10 @@
 """Runs the databases that a pair of servers can share, with their default durability."""
 
 import contextlib
+import os
+import signal
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -10,10 +13,27 @@ from processes import Child, free_port
 from support.etcd import ETCD
 from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
 
+from failover.usage import children_of
+
 
 class Database(NamedTuple):
     url: str
     pids: list[int]
+
+    def stall(self, seconds: float) -> None:
+        """Suspends all processes of the database for this long."""
+        with contextlib.ExitStack() as resumes:
+            for pid in self.pids:
+                # Order: a suspended parent neither starts nor reaps a child.
+                suspend(pid, resumes)
+                for child in children_of(pid):
+                    suspend(child, resumes)
+            time.sleep(seconds)
+
+
+def suspend(pid: int, resumes: contextlib.ExitStack) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    resumes.callback(os.kill, pid, signal.SIGCONT)
 
 
 @contextlib.contextmanager

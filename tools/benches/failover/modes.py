@@ -18,10 +18,13 @@ from support.commands import run
 from failover.clients import Agent, BusyClient, busy_clients, wait_for_grants
 from failover.cut import route_to
 from failover.databases import Database
+from failover.links import link_to
 from failover.servers import Server, server
 from failover.usage import cpu_seconds, resident_megabytes
 
 SIGNALS = ["SIGTERM", "SIGKILL", "SIGSTOP"]
+STALL_SECONDS = 3
+LINK_BYTES_PER_SECOND = 10e6
 DEFAULT_LEASE_SECONDS = 30
 RENEWAL_SECONDS = DEFAULT_LEASE_SECONDS / 3
 # The grants after which a client counts as connected and warmed up.
@@ -109,11 +112,46 @@ def unreachable(this: Round) -> None:
             start = time.monotonic()
             route.cut()
             time.sleep(DEFAULT_LEASE_SECONDS + 2)
-            gaps = {client.name: client.longest_gap(start) for client in clients}
-            lost = [holder.client for holder in holders if not holder.release()]
+            this.report(event, gaps_and_losses(this, clients, holders, start))
 
-        losses = {f"{name} lost": lost.count(name) for name in this.options.clients}
-        this.report(event, {**gaps, **losses, "holders each": this.options.holders})
+
+def stall(this: Round) -> None:
+    """Stalls the database until the active server steps down. It then competes with the warm standby for the role."""
+    with (
+        link_to(this.database.url) as active_link,
+        link_to(this.database.url) as standby_link,
+        server(this.binary, active_link.url) as active,
+        server(this.binary, standby_link.url) as standby,
+        contextlib.ExitStack() as stack,
+    ):
+        active.start_active()
+        standby.start_standby(this.options.settle)
+        # The first loads are not measured, so they run at full speed.
+        active_link.bytes_per_second = LINK_BYTES_PER_SECOND
+        standby_link.bytes_per_second = LINK_BYTES_PER_SECOND
+        endpoints = this.endpoints(active, standby)
+        clients = stack.enter_context(this.busy_clients(endpoints))
+        wait_for_grants(clients, WARM_UP_GRANTS)
+        holders = start_holders(this, endpoints, stack)
+        assert active.is_active(), "the standby took over before the stall"
+
+        start = time.monotonic()
+        this.database.stall(STALL_SECONDS)
+        time.sleep(DEFAULT_LEASE_SECONDS + 2 - STALL_SECONDS)
+        # A server that has to load the store again can take longer than a lease.
+        wait_for_grants(clients, 1)
+        figures = gaps_and_losses(this, clients, holders, start)
+        this.report("stall", {**figures, "standby won": int(standby.is_active())})
+
+
+def gaps_and_losses(
+    this: Round, clients: list[BusyClient], holders: list[Agent], start: float
+) -> dict[str, float]:
+    """Releases the holders' locks. Returns the longest gaps since `start`, and how many holders had lost their locks."""
+    gaps = {client.name: client.longest_gap(start) for client in clients}
+    lost = [holder.client for holder in holders if not holder.release()]
+    losses = {f"{name} lost": lost.count(name) for name in this.options.clients}
+    return {**gaps, **losses, "holders each": this.options.holders}
 
 
 def start_holders(

@@ -2,8 +2,10 @@
 
 import contextlib
 import functools
+import json
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -40,6 +42,10 @@ class Server:
     @property
     def pid(self) -> int:
         return int(self.child.process.pid)
+
+    def is_active(self) -> bool:
+        with urllib.request.urlopen(f"http://{self.listen}/v1/info") as response:
+            return bool(json.load(response)["active"])
 
     def start(self) -> None:
         self._child = Child(*self._command, "--advertise", self.url)
