@@ -50,6 +50,12 @@ export function button(id, label, click, attributes = {}) {
 export const externalLink = (href, label) =>
   element("a", { href, target: "_blank", rel: "noopener noreferrer" }, label);
 
+/** Parses an untrusted HTTP or HTTPS URL. Returns null for anything else, such as `javascript:`. */
+export function webUrl(text) {
+  const url = URL.canParse(text) && new URL(text);
+  return url && ["http:", "https:"].includes(url.protocol) ? url : null;
+}
+
 export const note = (text, kind = "") =>
   element("span", { class: `note ${kind}` }, text);
 

@@ -3,6 +3,12 @@
 import { base } from "./api.js";
 import { $, element, externalLink, patch } from "./elements.js";
 import { shownKey, visible } from "./names.js";
+import {
+  isServerGone,
+  otherServersNotice,
+  serversTable,
+  standbyNotice,
+} from "./servers.js";
 import { currentPlace, homePrefix, link, state } from "./state.js";
 import { counted, seconds } from "./text.js";
 import { exactTime } from "./times.js";
@@ -32,6 +38,12 @@ function metricsLink(address) {
   return externalLink(url, "Metrics");
 }
 
+function roleFact(isActive) {
+  if (isServerGone()) return element("span", { class: "bad" }, "unavailable");
+  if (!isActive) return element("span", { class: "bad" }, "standby");
+  return element("span", {}, "active");
+}
+
 function serverFacts({
   version,
   store,
@@ -42,36 +54,32 @@ function serverFacts({
   return [
     element("span", {}, `Ticketlock ${version}`),
     element("span", {}, `${store} store`),
-    element(
-      "span",
-      { class: !is_active && "bad" },
-      is_active ? "active" : "standby",
-    ),
+    roleFact(is_active),
     partition && element("span", {}, `partition ${partition}`),
     metrics_address && metricsLink(metrics_address),
     externalLink(`${base}/openapi.json`, "API"),
   ].filter(Boolean);
 }
 
-/** Returns the banners that every view shows: health warnings, standby, a recent failover and paused auto-refresh. */
-function serverNotices({ is_active, warnings, since_take_over }) {
-  const texts = [];
-  if (!is_active)
-    texts.push(
-      "This server is a standby. Open the active server's web UI to see locks.",
-    );
+/** Returns the notice about this server's role, or null if it has been active for a long time. */
+function roleNotice({ is_active, since_take_over }) {
+  if (isServerGone()) return otherServersNotice();
+  if (!is_active) return standbyNotice();
   // Round up to minutes, because screen readers announce a notice each time it changes.
   const minutes = Math.floor(seconds(since_take_over) / 60) + 1;
-  if (since_take_over && minutes <= RECENT_TAKE_OVER_MINUTES)
-    texts.push(
-      `This server became active in a failover less than ${counted(minutes, "minute")} ago.`,
-    );
+  if (!since_take_over || minutes > RECENT_TAKE_OVER_MINUTES) return null;
+  return `This server became active in a failover less than ${counted(minutes, "minute")} ago.`;
+}
+
+/** Returns the banners that every view shows: health warnings, the server's role and paused auto-refresh. */
+function serverNotices(server) {
+  const texts = [roleNotice(server)].filter(Boolean);
   if (state.isPaused)
     texts.push(
       `Auto-refresh is paused. Showing data from ${exactTime(state.loadedAt)}. Locks and jobs are not affected.`,
     );
   return [
-    ...warnings.map(({ message }) =>
+    ...server.warnings.map(({ message }) =>
       element("p", { class: "banner bad" }, message),
     ),
     ...texts.map((text) => element("p", { class: "banner waiting" }, text)),
@@ -100,6 +108,10 @@ export function renderHeader() {
   document.title = `${title} – ${name} – Ticketlock`;
   patch($("facts"), server ? serverFacts(server) : []);
   patch($("notices"), server ? serverNotices(server) : []);
+  // A standby has no data for any view, so it lists the servers on all of them.
+  const listsServers = (!current || !server?.is_active) && !state.needsToken;
+  const servers = listsServers && serversTable();
+  patch($("servers"), servers ? [servers] : []);
   const tab = ([view, label]) =>
     element(
       "a",

@@ -4,6 +4,7 @@ import { call } from "./api.js";
 import { updateAction } from "./dialog.js";
 import { $, clicks, patch, resetTables } from "./elements.js";
 import { renderHeader } from "./header.js";
+import { isServerGone, loadServerInfo } from "./servers.js";
 import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
 import { currentPlace, homePrefix, isForbidden, link, state } from "./state.js";
 import { exactTime } from "./times.js";
@@ -59,13 +60,18 @@ async function load() {
   requests += 1;
   const number = requests;
   let pause = REFRESH_MS;
+  let hasAnswered = false;
   try {
     const server = await call("server", {});
+    const info = await loadServerInfo(server);
     if (number !== requests) return;
+    hasAnswered = true;
     state.server = server;
+    state.info = info;
+    state.isUnreachable = false;
     const place = allowedPlace();
-    // Show warnings now, because loading the view may block on the very commits that they are about.
-    if (server.warnings.length) renderHeader();
+    // Show warnings and standbys now, because loading the view may block on the store.
+    if (server.warnings.length || (info && state.data)) renderHeader();
     const start = performance.now();
     const data = await viewOf(place).load(place);
     if (number !== requests) return;
@@ -83,6 +89,8 @@ async function load() {
     state.problem = "";
   } catch (error) {
     if (number !== requests) return;
+    if (!hasAnswered)
+      state.isUnreachable = !error.status || error.status >= 500;
     if (error.status === 401 && state.token) {
       signOut("Your access token expired or was removed. Sign in again.");
       return;
@@ -117,7 +125,9 @@ function noteLoadFailure(error) {
   if (isDenied || hasMoved || isOtherPlace) state.data = null;
   state.needsToken =
     isDenied && !state.token && state.server?.has_access_file !== false;
-  if (state.needsToken) {
+  // A standby rejects every view, which its own banner explains.
+  const isStandby = error.status === 503 && state.server?.is_active === false;
+  if (state.needsToken || (isStandby && !state.data && !isServerGone())) {
     state.problem = "";
   } else if (state.data) {
     state.problem = `${error.message} Showing data from ${exactTime(state.loadedAt)}. Retrying automatically.`;

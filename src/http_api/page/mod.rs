@@ -25,6 +25,7 @@ const SCRIPT: &str = concat!(
     include_str!("versions.js"),
     include_str!("invitation.js"),
     include_str!("session.js"),
+    include_str!("servers.js"),
     include_str!("header.js"),
     include_str!("consequences.js"),
     include_str!("checks.js"),

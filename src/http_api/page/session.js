@@ -153,6 +153,7 @@ export function signOut(cause) {
   state.token = "";
   state.signedOut = cause;
   state.data = null;
+  state.info = null;
   $("result").textContent = "";
   if (state.server) {
     state.server = { ...state.server, identity: "", permissions: [] };

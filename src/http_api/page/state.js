@@ -9,6 +9,10 @@ export const state = {
   signedOut: "",
   /** The latest response of `/v1/server`. */
   server: null,
+  /** The latest response of `/v1/info`, which lists the servers. It is only loaded for a shared store. */
+  info: null,
+  /** True if the server did not answer the latest request for `server` or `info`. */
+  isUnreachable: false,
   /** The view's data. `place` is the place that it belongs to, and `loadedAt` is when it arrived. */
   data: null,
   /** Optional data that is loaded after `data`, so that it never delays the view. */

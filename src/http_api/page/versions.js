@@ -2,7 +2,7 @@
 //
 // A job is a holder, a waiter, or the result of `pastJob`.
 
-import { element, externalLink, note } from "./elements.js";
+import { element, externalLink, note, webUrl } from "./elements.js";
 import { visible } from "./names.js";
 
 const COMMIT_LENGTH = 8;
@@ -34,13 +34,10 @@ export function describe(client) {
   return purpose ? `${client.owner} (${purpose})` : client.owner;
 }
 
-/**
- * Returns a link for an HTTP or HTTPS URL. The URL comes from a client, so anything else, such as `javascript:`, is
- * shown as plain text.
- */
+/** Returns a link for a client's HTTP or HTTPS URL, and anything else as plain text. */
 function webLink(text) {
-  const url = URL.canParse(text) && new URL(text);
-  if (!url || !["http:", "https:"].includes(url.protocol)) return text;
+  const url = webUrl(text);
+  if (!url) return text;
   const end = url.pathname.split("/").filter(Boolean).slice(-2).join("/");
   const label =
     url.href.length > URL_LENGTH_MAX ? `${url.host}/…/${end}` : url.href;

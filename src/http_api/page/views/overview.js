@@ -5,6 +5,7 @@ import { element, moment, note, table } from "../elements.js";
 import { endText } from "../endings.js";
 import { badge, icon } from "../icons.js";
 import { quoted } from "../names.js";
+import { hasFailedServer } from "../servers.js";
 import { link, proposedPrefix, state } from "../state.js";
 import { count, freezeText, isFree } from "../text.js";
 import { pastJob, versionCell } from "../versions.js";
@@ -150,7 +151,7 @@ function attention(found, data, blockers) {
     return element(
       "p",
       { class: "banner good" },
-      state.server.warnings.length
+      state.server.warnings.length || hasFailedServer()
         ? "No key needs attention"
         : "Nothing needs attention",
       ": no deadlocks, unusual holds, lost locks, or failed or overdue jobs. ",
