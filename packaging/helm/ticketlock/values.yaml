@@ -73,9 +73,10 @@ settings: {}
 # Additional environment variables, in Kubernetes EnvVar format. They override the chart's variables of the same name.
 env: []
 
-# Delay before a new database-backed server is considered ready. Rolling updates and evictions wait for it before stopping the next
-# server. Without `fixedAddresses`, it must be at least as long as DNS caches can return a pod's old address.
-readyAfterSeconds: 30
+# A database-backed pod is ready once it has caught up as a standby or become active, and has run for at least this long. Rolling updates
+# and evictions wait for that before stopping the next server. If unset, it is 0 with `fixedAddresses` and 30 without, where it must be at
+# least as long as DNS caches can return a pod's old address. A 0.13.0 image does not wait to catch up, so set it to 30 or more there.
+readyAfterSeconds: null
 
 # ServiceMonitor for the Prometheus Operator. The scrape job is named NAMESPACE/NAME. `labels` must match your Prometheus selectors.
 serviceMonitor:

@@ -60,6 +60,15 @@
 {{- end -}}
 {{- end -}}
 
+{{/* The minimum time until a pod on a database is ready. Without a service for each pod, it has to outlast DNS caches. */}}
+{{- define "ticketlock.readyAfterSeconds" -}}
+{{- if kindIs "invalid" .Values.readyAfterSeconds -}}
+  {{ if include "ticketlock.hasPodServices" . }}0{{ else }}30{{ end }}
+{{- else -}}
+  {{ int .Values.readyAfterSeconds }}
+{{- end -}}
+{{- end -}}
+
 {{/* The variables of a server, as a list in YAML. */}}
 {{- define "ticketlock.env" -}}
 {{- $entries := list (dict "name" "POD_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name"))) -}}

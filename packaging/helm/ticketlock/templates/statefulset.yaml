@@ -94,10 +94,13 @@ spec:
             # Five minutes to open the store, after the wait for a database.
             failureThreshold: {{ if .Values.database.url }}600{{ else }}150{{ end }}
           readinessProbe:
-            httpGet: {path: /healthz, port: monitoring}
             {{- /* Nothing in a pod may depend on `replicas`, or Kubernetes would restart one server while it removes another. */}}
             {{- if .Values.database.url }}
-            initialDelaySeconds: {{ int .Values.readyAfterSeconds }}
+            # Succeeds once the server has caught up or become active, and keeps succeeding during an outage of the database.
+            httpGet: {path: "/healthz?loaded", port: monitoring}
+            initialDelaySeconds: {{ include "ticketlock.readyAfterSeconds" . }}
+            {{- else }}
+            httpGet: {path: /healthz, port: monitoring}
             {{- end }}
             periodSeconds: 5
             timeoutSeconds: 3
