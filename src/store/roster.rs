@@ -91,8 +91,7 @@ struct View {
     /// The start of the latest successful read.
     read_at: Option<Time>,
     others: BTreeMap<String, SeenRecord>,
-    /// The records that this server may replace, because they had its address when it first published under its name. A
-    /// container that is recreated keeps its address, but gets a new hostname.
+    /// The records that may be this server's under an earlier name.
     predecessors: Vec<String>,
 }
 
@@ -145,8 +144,7 @@ impl Roster {
         let obsolete = {
             let mut view = self.view.lock();
             if is_new && view.read_at.is_none() {
-                let same_address = records.iter().filter(|(_, record)| record.address == self.address);
-                view.predecessors = same_address.map(|(name, _)| name.clone()).collect();
+                view.predecessors = self.find_predecessors(&records, host);
             }
             view.update(records, started);
             view.hide_obsolete()
@@ -203,6 +201,20 @@ impl Roster {
             self.view.lock().others.remove(name);
         }
         Ok(())
+    }
+
+    /// Returns the records that a server with a new name may replace. Its configuration can change its address, whereas a
+    /// recreated container keeps its address but gets a new hostname.
+    fn find_predecessors(&self, records: &BTreeMap<String, Record>, host: &str) -> Vec<String> {
+        let has_same_host = records.values().any(|record| record.host == host);
+        let similar = records.iter().filter(|(_, record)| {
+            if has_same_host {
+                record.host == host
+            } else {
+                record.address == self.address
+            }
+        });
+        similar.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the name of this server's record, which stays the same across restarts.

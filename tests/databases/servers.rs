@@ -212,6 +212,28 @@ fn a_user_that_cannot_create_the_table_still_fails_over() {
     );
 }
 
+#[test]
+fn an_anonymous_client_behind_a_proxy_learns_no_hostnames() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let access = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&access, "[[rule]]\nidentity = 'ann'\nallow = ['inspect']\n").expect("written");
+    let access = format!("--access={}", access.path().display());
+    let server = ServerProcess::spawn(&mut serve_command(&["--store", &database.postgres_url(), &access]));
+
+    let lists_hosts = |header: &str| {
+        let mut stream = TcpStream::connect(server.endpoint.trim_start_matches("http://")).expect("it listens");
+        write!(stream, "GET /v1/info HTTP/1.0\r\nHost: localhost\r\n{header}\r\n").expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        let (_, body) = response.split_once("\r\n\r\n").expect("a body");
+        let info: Value = serde_json::from_str(body).expect("JSON");
+        assert!(info.pointer("/servers/0/state").is_some(), "{info}");
+        info.pointer("/servers/0/host").is_some_and(|host| host != "")
+    };
+    assert!(lists_hosts(""));
+    assert!(!lists_hosts("X-Forwarded-For: 192.0.2.1\r\n"));
+}
+
 /// Goal: the table does not keep a rotated user from being dropped.
 #[test]
 fn the_table_belongs_to_the_owner_of_the_journal() {

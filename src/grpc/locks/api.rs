@@ -26,6 +26,7 @@ use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::deadline::CallDeadline;
+use crate::grpc::net::proxy_headers::is_from_proxy;
 use crate::http_api::FromHttpApi;
 use crate::service::{DetachProbe, HistoryFilter, RenewedLease, Service};
 use crate::status::{ApiError, ErrorReason};
@@ -370,7 +371,9 @@ impl LockApi {
             warnings: responses::warnings(self.service.warnings(), may_know_reasons),
             ..server_info(&self.service, admin_socket)
         };
-        if may_know_reasons || caller.has_identity() || admin_socket.is_some() {
+        // `health` and `drain` on the server's host need no access token.
+        let is_local_operator = admin_socket.is_some() && !is_from_proxy(request.metadata().as_ref());
+        if may_know_reasons || caller.has_identity() || is_local_operator {
             list_servers(&self.service, &mut info);
         }
         Ok(info)

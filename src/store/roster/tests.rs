@@ -121,6 +121,16 @@ async fn only_a_new_host_replaces_a_server_with_its_address_and_only_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_with_a_new_address_replaces_its_own_record() {
+    let table = MemoryTable::default();
+    table.report("0-other", "http://a", "stopped", unix_time());
+    table.report("a", "http://earlier", "stopped", unix_time());
+    let roster = table.roster();
+    states_after(&roster, SECOND).await;
+    assert_eq!(Vec::from_iter(table.0.lock().keys().cloned()), ["0-other http://a"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_server_that_is_gone_can_be_forgotten() {
     let table = MemoryTable::default();
     let roster = table.roster();
