@@ -584,6 +584,18 @@ tests:
           - {labels: '{alertname="TicketlockAccessTokenExpiring", job="token", severity="warning"}', value: 1}
       - expr: ALERTS{alertname=~".*Expir.*"}
         eval_time: 17m
+  - name: an access file that differs alerts, unless it is copied within minutes
+    interval: 1m
+    input_series:
+      - series: 'ticketlock_warning{job="ticketlock", instance="forgotten", kind="access_differs"}'
+        values: "0x4 1x15"
+      - series: 'ticketlock_warning{job="ticketlock", instance="copied", kind="access_differs"}'
+        values: "0x9 1x3 0x10"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TicketlockAccessDiffers", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{instance="forgotten"}', value: 1}
   - name: a transaction pooler raises its alert at once, and a restart with a direct connection ends it
     interval: 1m
     input_series:

@@ -7,8 +7,16 @@
 pub mod access {
     pub use crate::access::{Access, hash};
 
+    pub mod change {
+        pub use crate::access::change::AccessChange;
+    }
+
     pub mod edit {
-        pub use crate::access::edit::{AccessText, ListedToken};
+        pub use crate::access::edit::{AccessText, ID_DIGITS, ListedToken};
+    }
+
+    pub mod stored {
+        pub use crate::access::stored::StoredEntries;
     }
 }
 
@@ -80,7 +88,8 @@ pub mod status {
 pub mod store {
     pub use crate::store::{
         AcquiredShard, BoxFuture, Commit, CommitCallback, HistoryQuery, JournalStore, Logins, MemoryStore, Role,
-        SharedCredentials, Store, StoreError, StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
+        SharedCredentials, Store, StoreError, StoreInfo, StoreLoad, StoreStatus, StoredAccess, StoredHistory,
+        StoredPause,
     };
 
     pub mod etcd {

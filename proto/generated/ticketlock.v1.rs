@@ -1504,8 +1504,9 @@ pub struct ServerStatus {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServerWarning {
     /// `hanging_commit`, `slow_commits`, `cannot_take_over`, `certificate_expired`, `certificate_expiring`,
-    /// `database_certificate_expiring`, `access_token_expiring`, `grants_paused`, `reload_failed`, `transaction_pooler` or
-    /// `maintenance_failed`. The last one appears once for each failing task. Later releases can add kinds.
+    /// `database_certificate_expiring`, `access_token_expiring`, `access_differs`, `grants_paused`, `reload_failed`,
+    /// `transaction_pooler` or `maintenance_failed`. The last one appears once for each failing task. Later releases can
+    /// add kinds.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// A human-readable description.
@@ -3906,6 +3907,56 @@ pub struct CancelTicketResponse {
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
 }
+/// Requests the tokens and rules that a server enforces.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetAccessRequest {}
+/// The two sources of a server's tokens and rules. They contain only the hashes of access tokens.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetAccessResponse {
+    /// The absolute path of the access file. Empty if the server has none.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The last valid content of the access file.
+    #[prost(string, tag = "2")]
+    pub file: ::prost::alloc::string::String,
+    /// The stored invitations and removals, in a format that only `ticketlock invite` should parse. Empty if there are
+    /// none, or if a standby has not read them yet.
+    #[prost(string, tag = "3")]
+    pub stored: ::prost::alloc::string::String,
+    /// The number of changes to the stored entries so far.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    /// True if new invitations belong in the store. That is so for a database without partitions, and for any other store
+    /// that has entries which were not exported.
+    #[prost(bool, tag = "5")]
+    pub uses_store: bool,
+    /// Only on a standby: the address of the active server, or an empty string if it is unknown.
+    #[prost(string, optional, tag = "6")]
+    pub active_server: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Changes the stored invitations and removals atomically.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeAccessRequest {
+    /// `GetAccessResponse.version`. If the entries have changed since, the call fails with ACCESS_CHANGED.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The tokens and rules to add, in the syntax of an access file.
+    #[prost(string, tag = "2")]
+    pub added: ::prost::alloc::string::String,
+    /// The tokens and rules to remove, in the same syntax. They can be in the store or in the access file.
+    #[prost(string, tag = "3")]
+    pub removed: ::prost::alloc::string::String,
+    /// Deletes the stored invitations because the access file now has them. Fails with ACCESS_CHANGED unless the file
+    /// alone grants the same permissions. If set, `added` and `removed` are ignored.
+    #[prost(bool, tag = "4")]
+    pub exported: bool,
+    /// The operator's name for the audit log, up to 256 bytes.
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The change is committed, and this server enforces it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeAccessResponse {}
 /// How far another server had taken over when a drained server stopped waiting for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3998,8 +4049,8 @@ pub mod admin_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Local server administration: force-unlock, backup and shutdown. It is served only on the Unix socket whose path
-    /// `GetServerInfo` returns, which only the server's OS user can open.
+    /// Local server administration: force-unlock, backup, shutdown and invitations. It is served only on the Unix socket
+    /// whose path `GetServerInfo` returns, which only the server's OS user can open.
     #[derive(Debug, Clone)]
     pub struct AdminServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4170,6 +4221,57 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.AdminService", "Drain"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reloads the access file, and returns it with the stored invitations and removals. For `ticketlock invite`.
+        pub async fn get_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.AdminService/GetAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.AdminService", "GetAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores invitations and removals, and responds once they are committed. For `ticketlock invite`. Not safe to retry:
+        /// call `GetAccess` to see whether an earlier attempt took effect.
+        pub async fn change_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.AdminService/ChangeAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.AdminService", "ChangeAccess"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4222,9 +4324,26 @@ pub mod admin_service_server {
             &self,
             request: tonic::Request<super::DrainRequest>,
         ) -> std::result::Result<tonic::Response<super::DrainResponse>, tonic::Status>;
+        /// Reloads the access file, and returns it with the stored invitations and removals. For `ticketlock invite`.
+        async fn get_access(
+            &self,
+            request: tonic::Request<super::GetAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetAccessResponse>,
+            tonic::Status,
+        >;
+        /// Stores invitations and removals, and responds once they are committed. For `ticketlock invite`. Not safe to retry:
+        /// call `GetAccess` to see whether an earlier attempt took effect.
+        async fn change_access(
+            &self,
+            request: tonic::Request<super::ChangeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAccessResponse>,
+            tonic::Status,
+        >;
     }
-    /// Local server administration: force-unlock, backup and shutdown. It is served only on the Unix socket whose path
-    /// `GetServerInfo` returns, which only the server's OS user can open.
+    /// Local server administration: force-unlock, backup, shutdown and invitations. It is served only on the Unix socket
+    /// whose path `GetServerInfo` returns, which only the server's OS user can open.
     #[derive(Debug)]
     pub struct AdminServiceServer<T> {
         inner: Arc<T>,
@@ -4466,6 +4585,96 @@ pub mod admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DrainSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.AdminService/GetAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetAccessSvc<T: AdminService>(pub Arc<T>);
+                    impl<
+                        T: AdminService,
+                    > tonic::server::UnaryService<super::GetAccessRequest>
+                    for GetAccessSvc<T> {
+                        type Response = super::GetAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AdminService>::get_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetAccessSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.AdminService/ChangeAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeAccessSvc<T: AdminService>(pub Arc<T>);
+                    impl<
+                        T: AdminService,
+                    > tonic::server::UnaryService<super::ChangeAccessRequest>
+                    for ChangeAccessSvc<T> {
+                        type Response = super::ChangeAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AdminService>::change_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeAccessSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

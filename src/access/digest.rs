@@ -6,7 +6,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use ring::digest::{Context, SHA256};
 
-use super::{Rule, Token};
+use super::expiry::Token;
+use super::rules::Rule;
 
 /// The digest of a server without an access file.
 pub(crate) const UNRESTRICTED: u64 = 0;

@@ -6,7 +6,10 @@ use std::ops::Range;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
-use super::{AccessRules, Action, Allowed, EVERYBODY, Rule, file, hash};
+use super::expiry::Token;
+use super::file;
+use super::rules::{AccessRules, Action, Allowed, EVERYBODY, Rule, hash};
+use super::stored::StoredEntries;
 use crate::config::toml_text::{with_lines, without_spans};
 use crate::system::clock::{rfc3339, unix_seconds};
 use crate::text::quoted_name;
@@ -15,10 +18,14 @@ use crate::text::quoted_name;
 /// unknown fields. Existing access files contain this text, so do not reword it.
 const INVITE_MARK: &str = " # written by `ticketlock invite`";
 
+/// An invitation's ID is this many leading hex digits of its token's hash.
+pub const ID_DIGITS: usize = 8;
+
 /// The valid text of an access file.
+#[derive(Clone)]
 pub struct AccessText {
-    text: String,
-    parsed: AccessRules,
+    pub(super) text: String,
+    pub(super) parsed: AccessRules,
 }
 
 /// What the file says about an access token.
@@ -60,6 +67,79 @@ impl AccessText {
     pub fn parse(text: String) -> Result<Self, String> {
         let parsed = file::parse(&text, drop)?;
         Ok(Self { text, parsed })
+    }
+
+    /// Writes entries in the form that `invite` uses.
+    pub(super) fn of(entries: &AccessRules) -> Result<Self, String> {
+        let mut text = Self::parse(String::new())?;
+        text.add_missing(&entries.tokens, &entries.rules)?;
+        Ok(text)
+    }
+
+    /// Returns the tokens and rules that a server with this file enforces, as a text that can be edited even if the
+    /// file cannot.
+    pub fn combined_with(&self, stored: &StoredEntries) -> Result<Self, String> {
+        // An array in inline syntax cannot be extended.
+        let is_editable = DeTable::parse(&with_lines(&self.text, "[[token]]\n[[rule]]\n")).is_ok();
+        let mut combined = if is_editable {
+            self.clone()
+        } else {
+            Self::of(&self.parsed)?
+        };
+        combined.include(stored)?;
+        Ok(combined)
+    }
+
+    /// Deletes the entries that the store has removed, and adds its invitations.
+    pub fn include(&mut self, stored: &StoredEntries) -> Result<(), String> {
+        self.remove_all(&stored.removed_from(&self.parsed))?;
+        self.add_missing(&stored.tokens, &stored.rules)
+    }
+
+    /// Deletes the entries that `removed` has.
+    pub fn remove(&mut self, removed: &Self) -> Result<(), String> {
+        self.remove_all(&removed.parsed)
+    }
+
+    fn remove_all(&mut self, removed: &AccessRules) -> Result<(), String> {
+        self.remove_entries("token", "sha256", |digits| {
+            removed.tokens.contains_key(&digits.trim().to_ascii_lowercase())
+        })?;
+
+        let mut spans = Vec::new();
+        for (rule, entry) in self
+            .parsed
+            .rules
+            .iter()
+            .zip(self.find_entries("rule", "identity", |_| true))
+        {
+            if removed.rules.contains(rule) {
+                spans.extend(entry.parts);
+            }
+        }
+        self.replace(without_spans(&self.text, spans))
+    }
+
+    fn add_missing<'a>(
+        &mut self,
+        tokens: impl IntoIterator<Item = (&'a String, &'a Token)>,
+        rules: &[Rule],
+    ) -> Result<(), String> {
+        let mut entries = Vec::new();
+        for (sha256, token) in tokens {
+            if !self.parsed.tokens.contains_key(sha256) {
+                let expires = token.expires.map(rfc3339);
+                entries.push(token_entry(&token.identity, sha256, token.issued, expires.as_deref()));
+            }
+        }
+        for rule in rules.iter().filter(|rule| !self.parsed.rules.contains(rule)) {
+            entries.push(rule_entry(&rule.identity, &rule.prefix, &rule.allow));
+        }
+
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.replace(with_lines(&self.text, &entries.join("\n")))
     }
 
     /// Returns the text with all changes.
@@ -105,13 +185,6 @@ impl AccessText {
     /// Adds the hash of an access token. Returns its end, in seconds since 1970.
     pub fn add_token(&mut self, identity: &str, token: &str, expires: Option<&str>) -> Result<Option<u64>, String> {
         file::check_identity(identity)?;
-        let mark = expires.map(|_| format!("{}{}", file::ISSUE_MARK, rfc3339(unix_seconds())));
-        let mut entry = format!(
-            "[[token]]{}\nidentity = {}\nsha256 = \"{}\"\n",
-            mark.unwrap_or_default(),
-            Value::from(identity),
-            hash(token)
-        );
 
         let mut end = None;
         if let Some(date) = expires.map(Value::from) {
@@ -119,10 +192,10 @@ impl AccessText {
             if seconds <= unix_seconds() {
                 return Err("--expires: this date has already passed".to_owned());
             }
-            entry += &format!("expires = {date}\n");
             end = Some(seconds);
         }
 
+        let entry = token_entry(identity, &hash(token), Some(unix_seconds()), expires);
         self.replace(with_lines(&self.text, &entry))?;
         Ok(end)
     }
@@ -137,8 +210,7 @@ impl AccessText {
             return Ok(None);
         }
 
-        let pairs = rule_pairs(identity, prefix, &invited_permissions(is_operator));
-        let entry = format!("[[rule]]{INVITE_MARK}\n{pairs}\n");
+        let entry = rule_entry(identity, prefix, &invited_permissions(is_operator));
         self.replace(with_lines(&self.text, &entry))?;
         Ok(Some(describe(prefix, &missing)))
     }
@@ -265,6 +337,23 @@ fn invited_permissions(is_operator: bool) -> Vec<Allowed> {
         permissions.extend(Action::ALL.map(Allowed::from));
     }
     permissions
+}
+
+fn token_entry(identity: &str, sha256: &str, issued: Option<u64>, expires: Option<&str>) -> String {
+    let mark = issued.map(|time| format!("{}{}", file::ISSUE_MARK, rfc3339(time)));
+    let mut entry = format!(
+        "[[token]]{}\nidentity = {}\nsha256 = \"{sha256}\"\n",
+        mark.unwrap_or_default(),
+        Value::from(identity)
+    );
+    if let Some(date) = expires {
+        entry += &format!("expires = {}\n", Value::from(date));
+    }
+    entry
+}
+
+fn rule_entry(identity: &str, prefix: &str, permissions: &[Allowed]) -> String {
+    format!("[[rule]]{INVITE_MARK}\n{}\n", rule_pairs(identity, prefix, permissions))
 }
 
 fn rule_pairs(identity: &str, prefix: &str, permissions: &[Allowed]) -> String {

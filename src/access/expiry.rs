@@ -3,17 +3,28 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+use crate::system::clock::unix_seconds;
+
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const NOTICE_SECONDS: u64 = 14 * DAY_SECONDS;
 /// A token with at most this lifetime is meant to expire, and would cause a warning for much of its life.
 const TEMPORARY_SECONDS_MAX: u64 = 30 * DAY_SECONDS;
 
-/// An entry of the access file. Times are Unix times in seconds.
+/// An entry of the access file or the store. Times are Unix times in seconds.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Token {
     pub identity: Arc<str>,
-    /// `None` if the entry was written by hand or by a release up to 0.10.
+    /// `None` if the entry was written by hand. Releases up to 0.13 did not always write it either.
     pub issued: Option<u64>,
     pub expires: Option<u64>,
+}
+
+impl Token {
+    pub(super) fn is_valid(&self) -> bool {
+        self.expires.is_none_or(|end| unix_seconds() < end)
+    }
 }
 
 /// The Unix time in seconds at which an identity's last access token expires.

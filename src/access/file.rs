@@ -7,12 +7,13 @@ use serde::Deserialize;
 use ticketlock_input::{find_invisible, find_paste_mistake, line_at, without_values};
 use toml::{Spanned, Value};
 
-use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token, digest, expiry};
+use super::expiry::Token;
+use super::rules::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule};
 
 pub(super) const INVALID_EXPIRY: &str =
     "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
 
-/// Follows the header of a token that `invite` writes with an expiry date, and precedes the time of issue. It is a
+/// Follows the header of a token that `invite` or `new-token` writes, and precedes the time of issue. It is a
 /// comment, because servers reject unknown fields.
 pub(super) const ISSUE_MARK: &str = " # issued at ";
 
@@ -83,18 +84,14 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
 
     check_rules(&file.rule, &tokens, |rule, problem| warn(at(rule.span(), problem)));
     if file.rule.is_empty() {
-        warn("no [[rule]] is defined, so all lock requests will be rejected".to_owned());
+        warn(
+            "no [[rule]] is defined, so all lock requests will be rejected unless a shared store has invitations"
+                .to_owned(),
+        );
     }
 
     let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
-    let digest = digest::of(&tokens, &rules);
-    let expiries = expiry::needing_notice(tokens.values());
-    Ok(AccessRules {
-        tokens,
-        rules,
-        expiries,
-        digest,
-    })
+    Ok(AccessRules::new(tokens, rules))
 }
 
 /// Returns the length and the Unix time of the [`ISSUE_MARK`] comment, if it is the rest of the line at `offset`.
@@ -142,7 +139,8 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if !identities.contains(identity.as_str()) {
             warn(
                 rule,
-                "this rule has no effect because no access token belongs to its identity; identities must match exactly",
+                "this rule has no effect because no access token belongs to its identity, unless a shared store has \
+                 one; identities must match exactly",
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {

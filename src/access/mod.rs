@@ -1,14 +1,18 @@
 //! Identities and permissions: who a client is, and which keys it may use.
 //!
 //! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream
-//! checks the current rules. Without the file, all clients may do everything.
+//! checks the current rules. Without the file, all clients may do everything. A shared store can add and remove
+//! entries; see [`stored`].
 
+pub mod change;
 pub(crate) mod digest;
 // The hidden modules are for the command and the fuzz targets, and no part of the API.
 pub mod edit;
 pub(crate) mod expiry;
 mod file;
 mod header;
+mod rules;
+pub mod stored;
 pub(crate) mod stream;
 
 use std::collections::{BTreeSet, HashMap};
@@ -16,107 +20,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
-use ring::digest::{SHA256, digest};
-use serde::Deserialize;
 
 use crate::status::{ApiError, ErrorReason};
+use crate::store::StoredAccess;
+use crate::sync::Mutex;
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::watched_files::WatchedFiles;
 use crate::text::quoted_name;
-use expiry::{Token, TokenExpiry};
+use edit::AccessText;
+use expiry::TokenExpiry;
+use rules::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule};
+use stored::StoredEntries;
 
-/// The identity of clients without a token.
-const ANONYMOUS: &str = "anonymous";
-/// A rule with this identity applies to all clients that have a token.
-const EVERYBODY: &str = "*";
-
-/// A kind of calls that a rule allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Permission {
-    /// Requesting locks, and unlocking and renewing the own ones.
-    Acquire,
-    /// Reading who holds a lock or waits for it.
-    Inspect,
-    /// `CheckToken`, for resources that cannot store tokens themselves.
-    Check,
-}
-
-/// A change that an operator makes over the network. It needs a token, and a rule that names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
-    Revoke,
-    Cancel,
-    Hold,
-    Freeze,
-    Pool,
-    Promote,
-    Forget,
-}
-
-impl Action {
-    pub(crate) const ALL: [Self; 7] = [
-        Self::Revoke,
-        Self::Cancel,
-        Self::Hold,
-        Self::Freeze,
-        Self::Pool,
-        Self::Promote,
-        Self::Forget,
-    ];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Revoke => "revoke",
-            Self::Cancel => "cancel",
-            Self::Hold => "hold",
-            Self::Freeze => "freeze",
-            Self::Pool => "pool",
-            Self::Promote => "promote",
-            Self::Forget => "forget",
-        }
-    }
-}
-
-/// A [`Permission`] or an [`Action`] in a rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Allowed {
-    Acquire,
-    Inspect,
-    Check,
-    Revoke,
-    Cancel,
-    Hold,
-    Freeze,
-    Pool,
-    Promote,
-    Forget,
-}
-
-impl From<Permission> for Allowed {
-    fn from(permission: Permission) -> Self {
-        match permission {
-            Permission::Acquire => Self::Acquire,
-            Permission::Inspect => Self::Inspect,
-            Permission::Check => Self::Check,
-        }
-    }
-}
-
-impl From<Action> for Allowed {
-    fn from(action: Action) -> Self {
-        match action {
-            Action::Revoke => Self::Revoke,
-            Action::Cancel => Self::Cancel,
-            Action::Hold => Self::Hold,
-            Action::Freeze => Self::Freeze,
-            Action::Pool => Self::Pool,
-            Action::Promote => Self::Promote,
-            Action::Forget => Self::Forget,
-        }
-    }
-}
+pub(crate) use rules::Action;
+pub use rules::{Permission, hash};
 
 /// The reason why the file with tokens and rules cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -128,43 +45,36 @@ pub enum AccessError {
     Invalid { path: String, problem: String },
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Rule {
-    identity: String,
-    #[serde(default)]
-    prefix: String,
-    allow: Vec<Allowed>,
-}
-
-/// The content of the file.
-pub(crate) struct AccessRules {
-    /// By the hash of the token. The duration of a search reveals nothing about the token itself.
-    tokens: HashMap<String, Token>,
-    rules: Vec<Rule>,
-    /// The expiries that the server warns about in advance.
-    expiries: BTreeSet<TokenExpiry>,
-    /// Equal for files that have the same tokens and permissions.
-    digest: u64,
-}
-
 /// The current tokens and rules.
 pub struct Access {
     path: PathBuf,
     /// A snapshot of the file, taken before it was first loaded so that no change is missed.
     watched: WatchedFiles,
+    sources: Mutex<Sources>,
+    /// The combination of the `sources`.
     current: ArcSwap<AccessRules>,
     reload_problem: ArcSwapOption<String>,
+}
+
+struct Sources {
+    file: AccessText,
+    /// After an error, the removals are unknown, so nobody is admitted.
+    stored: Result<StoredEntries, String>,
 }
 
 impl Access {
     /// Loads the file, and checks all its entries.
     pub fn load(path: &Path) -> Result<Self, AccessError> {
         let watched = WatchedFiles::new([path.to_owned()]);
+        let file = read_file(path)?;
         Ok(Self {
             path: path.to_owned(),
             watched,
-            current: ArcSwap::from_pointee(AccessRules::load(path)?),
+            current: ArcSwap::from_pointee(file.parsed.clone()),
+            sources: Mutex::new(Sources {
+                file,
+                stored: Ok(StoredEntries::default()),
+            }),
             reload_problem: ArcSwapOption::empty(),
         })
     }
@@ -189,18 +99,62 @@ impl Access {
 
     /// Returns the error of the latest reload, or `None` if it succeeded.
     pub(crate) fn reload_problem(&self) -> Option<String> {
-        self.reload_problem.load().as_deref().cloned()
+        let of_store = self.sources.lock().stored.as_ref().err().cloned();
+        of_store.or_else(|| self.reload_problem.load().as_deref().cloned())
     }
 
     /// Loads and validates the file without applying it.
-    pub(crate) fn read(&self) -> Result<AccessRules, AccessError> {
-        AccessRules::load(&self.path)
+    pub(crate) fn read(&self) -> Result<AccessText, AccessError> {
+        read_file(&self.path)
     }
 
     /// Applies what [`Self::read`] has returned.
-    pub(crate) fn replace(&self, rules: AccessRules) {
-        self.current.store(Arc::new(rules));
+    pub(crate) fn replace(&self, file: AccessText) {
+        let mut sources = self.sources.lock();
+        sources.file = file;
+        self.combine(&sources);
         self.reload_problem.store(None);
+    }
+
+    /// Applies the invitations and removals that the store has committed.
+    pub(crate) fn set_stored(&self, stored: &StoredAccess) {
+        let mut sources = self.sources.lock();
+        sources.stored = StoredEntries::of(stored);
+        self.combine(&sources);
+    }
+
+    fn combine(&self, Sources { file, stored }: &Sources) {
+        let Ok(stored) = stored else {
+            let nobody = AccessRules::new(HashMap::new(), Vec::new());
+            return self.current.store(Arc::new(nobody));
+        };
+        let combined = stored.apply_to(&file.parsed);
+
+        for rule in stored.removed_from(&file.parsed).rules {
+            let has_token = combined.tokens.values().any(|token| *token.identity == rule.identity);
+            if has_token && !combined.rules.contains(&rule) {
+                tracing::warn!(
+                    identity = rule.identity,
+                    prefix = rule.prefix,
+                    "ignoring a rule in the access file because `ticketlock invite` has removed it; delete the rule, or \
+                     invite the identity again"
+                );
+            }
+        }
+        self.current.store(Arc::new(combined));
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the last valid version of the file, including changes that the periodic reload has not seen yet.
+    pub(crate) fn latest_file(&self) -> AccessText {
+        // The periodic reload reports errors.
+        if let Ok(file) = self.read() {
+            self.replace(file);
+        }
+        self.sources.lock().file.clone()
     }
 
     /// Returns a number that is equal on servers with the same tokens and permissions, but does not reveal them.
@@ -240,17 +194,7 @@ impl Access {
 }
 
 impl AccessRules {
-    fn load(path: &Path) -> Result<Self, AccessError> {
-        let name = ticketlock_input::shown_path(path);
-        let text = crate::config::toml_text::read(path).map_err(|error| AccessError::Read {
-            path: name.clone(),
-            error,
-        })?;
-        let rules = file::parse(&text, |problem| tracing::warn!("access file {name}: {problem}"));
-        rules.map_err(|problem| AccessError::Invalid { path: name, problem })
-    }
-
-    /// Looks up the token in an `authorization` header, and returns its hash if it is in the file.
+    /// Looks up the token in an `authorization` header, and returns its hash if it is known.
     fn find(&self, authorization: &str) -> Result<String, ApiError> {
         let refused = |text| ApiError::new(ErrorReason::Unauthenticated, text);
         let token = header::after_scheme(authorization);
@@ -275,7 +219,7 @@ impl AccessRules {
     /// Returns the identity for a token's hash. Fails if the token is unknown or has expired.
     fn identity(&self, token: &str) -> Result<Arc<str>, ApiError> {
         match self.tokens.get(token) {
-            Some(found) if found.expires.is_none_or(|end| unix_seconds() < end) => Ok(Arc::clone(&found.identity)),
+            Some(found) if found.is_valid() => Ok(Arc::clone(&found.identity)),
             _ => Err(ApiError::new(
                 ErrorReason::Unauthenticated,
                 "the access token is unknown or has expired",
@@ -284,11 +228,16 @@ impl AccessRules {
     }
 }
 
-/// Returns the hash of a token, in hexadecimal digits. Tokens are random, so a slow hash would not make them safer.
-#[must_use]
-pub fn hash(token: &str) -> String {
-    let bytes = digest(&SHA256, token.as_bytes());
-    bytes.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+fn read_file(path: &Path) -> Result<AccessText, AccessError> {
+    let name = ticketlock_input::shown_path(path);
+    let text = crate::config::toml_text::read(path).map_err(|error| AccessError::Read {
+        path: name.clone(),
+        error,
+    })?;
+    match file::parse(&text, |problem| tracing::warn!("access file {name}: {problem}")) {
+        Ok(parsed) => Ok(AccessText { text, parsed }),
+        Err(problem) => Err(AccessError::Invalid { path: name, problem }),
+    }
 }
 
 /// The client that has sent a request. By default, it may do everything.

@@ -158,7 +158,7 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::Watch(watch) => watch::run(watch).await,
         Command::Drain(drain) => drain::run(drain).await,
         Command::Init(args) => init::run(&args),
-        Command::Invite(args) => invite::run(&args),
+        Command::Invite(args) => invite::run(&args).await,
         Command::Join(args) => join::run(args).await,
         Command::NewToken(token) => new_token::run(&token),
         Command::Backup(backup) => backups::backup(backup).await,

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
@@ -44,6 +45,13 @@ const OPERATOR_CALLS: [&str; 3] = [
     "/ticketlock.v1.ControlService/",
     "/ticketlock.v1.ConsoleService/",
 ];
+
+/// How long a standby delays a request with an unknown token. It normally reads the journal twice in that time.
+const CATCH_UP_TIME: Duration = Duration::from_millis(500);
+
+/// Request extension: the request has already waited for [`CATCH_UP_TIME`].
+#[derive(Clone)]
+struct HasWaited;
 
 /// Wraps services in an [`ObservedService`].
 #[derive(Clone)]
@@ -100,7 +108,7 @@ impl<S> Layer<S> for ObserveLayer {
 
 impl<S> Service<http::Request<Body>> for ObservedService<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = http::Response<Body>;
@@ -135,6 +143,9 @@ where
 
         let caller = match identify(self.access.as_ref(), &request, rpc) {
             Ok(caller) => caller,
+            Err(failure) if self.may_lack_token(&failure, &request) => {
+                return Box::pin(self.clone().call_after_catching_up(request));
+            }
             Err(failure) => {
                 let code = failure.reason().code();
                 return self.refuse(request, client, failure, code);
@@ -206,6 +217,47 @@ where
 }
 
 impl<S> ObservedService<S> {
+    /// Returns true if the request's token may be in an invitation that this server had not read from the store yet.
+    fn may_lack_token(&self, failure: &ApiError, request: &http::Request<Body>) -> bool {
+        failure.reason() == ErrorReason::Unauthenticated
+            && self.locks.store().info().shares_access()
+            && self.locks.active_for().is_none_or(|time| time < CATCH_UP_TIME)
+            && request.extensions().get::<HasWaited>().is_none()
+    }
+
+    /// Repeats a request with an unknown token once this standby has read the latest invitations. If it cannot, it
+    /// redirects the client, which would take a rejection as final.
+    async fn call_after_catching_up(
+        mut self,
+        mut request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Infallible>
+    where
+        Self: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    {
+        let settings = Arc::clone(&self.locks.store().info().settings);
+        let earlier_reads = settings.access_reads();
+        self.locks.clock().sleep(CATCH_UP_TIME).await;
+        request.extensions_mut().insert(HasWaited);
+
+        // The first read may have started before the request arrived.
+        let is_behind = settings.access_reads() < earlier_reads + 2;
+        let path = request.uri().path();
+        let rpc = Rpc::of_path(path);
+        if is_behind
+            && let Err(redirect) = self.locks.require_active()
+            && identify(self.access.as_ref(), &request, rpc).is_err()
+        {
+            // These calls need no token, and `ticketlock health` must still show the state of this standby.
+            if rpc != Rpc::GetServerInfo && !path.starts_with(HEALTH_CALLS) {
+                let connection = request.extensions().get::<RequestConnection>().cloned();
+                let client = connection.as_ref().map(|RequestConnection(connection)| &**connection);
+                return self.refuse(request, client, redirect, Code::Unavailable).await;
+            }
+            request.headers_mut().remove(header::AUTHORIZATION);
+        }
+        self.call(request).await
+    }
+
     /// Rejects a request without passing it to the inner service.
     fn refuse(
         &self,

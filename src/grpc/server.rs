@@ -29,7 +29,7 @@ use super::operators::operator::OperatorApi;
 use super::reload::Reloader;
 use super::serve_error::ServeError;
 use super::transport::Transport;
-use crate::access::{Access, digest};
+use crate::access::{Access, digest, stored};
 use crate::config::{AdminAccess, KEEPALIVE_INTERVAL, ServerConfig};
 use crate::http_api;
 use crate::monitoring::HttpServer;
@@ -96,10 +96,17 @@ impl Server {
             .as_deref()
             .map(Access::load)
             .transpose()
-            .map_err(ServeError::Access)?;
+            .map_err(ServeError::Access)?
+            .map(Arc::new);
 
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, &config);
+        if let Some(access) = access.clone() {
+            store
+                .info()
+                .settings
+                .follow_access(move |stored| access.set_stored(stored));
+        }
         let observer = Arc::clone(&telemetry);
         let started = Service::start(store, Arc::new(config), clock, ids, observer).await;
         let service = started.map_err(|error| ApiError::from(&error))?;
@@ -122,7 +129,7 @@ impl Server {
             service,
             telemetry,
             tls: tls.map(Arc::new),
-            access: access.map(Arc::new),
+            access,
         })
     }
 
@@ -200,6 +207,7 @@ impl Server {
             self.service.clone(),
             Arc::clone(&self.telemetry),
             audit_log,
+            self.access.clone(),
         ));
         let network_operators = OperatorApi {
             admin: Arc::clone(&admin_api),
@@ -211,7 +219,7 @@ impl Server {
             ..network_operators.clone()
         };
         let admin = AdminServiceServer::from_arc(Arc::clone(&admin_api))
-            .max_decoding_message_size(config.limits.request_bytes_max);
+            .max_decoding_message_size(config.limits.request_bytes_max.max(stored::BYTES_MAX));
         let admin_socket = self.open_admin_socket(&*listener);
         let locks = self.lock_calls(admin_socket.as_ref());
         let mut routes = self.routes(&health, locks.clone(), self.operator_routes(network_operators))?;
@@ -423,7 +431,10 @@ impl Server {
             };
             // Poll the digest, because either a file change or a reload signal can replace the rules.
             loop {
-                store.info().settings.set_access_digest(access.digest());
+                // The rules of a standby are incomplete until it has read the store.
+                if store.info().settings.access().is_some() {
+                    store.info().settings.set_access_digest(access.digest());
+                }
                 clock.sleep(HEALTH_INTERVAL).await;
             }
         };

@@ -22,6 +22,7 @@ pub(crate) enum WarningKind {
     CertificateExpiring,
     DatabaseCertificateExpiring,
     AccessTokenExpiring,
+    AccessDiffers,
     GrantsPaused,
     ReloadFailed,
     MaintenanceFailed,
@@ -29,7 +30,7 @@ pub(crate) enum WarningKind {
 }
 
 impl WarningKind {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::HangingCommit,
         Self::SlowCommits,
         Self::CannotTakeOver,
@@ -37,6 +38,7 @@ impl WarningKind {
         Self::CertificateExpiring,
         Self::DatabaseCertificateExpiring,
         Self::AccessTokenExpiring,
+        Self::AccessDiffers,
         Self::GrantsPaused,
         Self::ReloadFailed,
         Self::MaintenanceFailed,
@@ -53,6 +55,7 @@ impl WarningKind {
             Self::CertificateExpiring => "certificate_expiring",
             Self::DatabaseCertificateExpiring => "database_certificate_expiring",
             Self::AccessTokenExpiring => "access_token_expiring",
+            Self::AccessDiffers => "access_differs",
             Self::GrantsPaused => "grants_paused",
             Self::ReloadFailed => "reload_failed",
             Self::MaintenanceFailed => "maintenance_failed",
@@ -90,6 +93,7 @@ impl Service {
         warnings.extend(self.certificate_warning());
         warnings.extend(self.database_certificate_warning());
         warnings.extend(self.token_warning());
+        warnings.extend(self.access_warning());
         warnings.extend(self.reload_warning());
         warnings.extend(self.pause_warning());
         warnings.extend(self.maintenance_warnings());
@@ -268,6 +272,23 @@ impl Service {
              server log, and issue a new invitation."
         );
         Some(Warning::new(WarningKind::AccessTokenExpiring, message))
+    }
+
+    fn access_warning(&self) -> Option<Warning> {
+        let settings = &self.store().info().settings;
+        let has_file = self.config().access.is_some();
+        let message = if !has_file
+            && (settings.access_differs() || settings.access().is_some_and(|stored| stored.version > 0))
+        {
+            "This server has no access file, so it admits every client and ignores invitations. Set `access` as on the \
+             other servers, then restart it."
+        } else if settings.access_differs() {
+            "This standby has other access tokens or rules than the active server, so a failover would change who can \
+             lock. Use the same access file and version on all servers."
+        } else {
+            return None;
+        };
+        Some(Warning::new(WarningKind::AccessDiffers, message.to_owned()))
     }
 
     fn pause_warning(&self) -> Option<Warning> {

@@ -93,11 +93,12 @@ reasons! {
     InvalidJob, "INVALID_JOB", InvalidArgument, "`once` or `sequence` is out of range, or conflicts with another option.";
     InvalidPool, "INVALID_POOL", InvalidArgument, "The pool definition is invalid or too large.";
     PoolInUse, "POOL_IN_USE", FailedPrecondition, "The pool has holders or waiters, so it cannot be removed or converted.";
-    TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, "The server has too many freezes, pools or pool members.";
+    TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, "The server has too many freezes, pools, pool members or stored invitations.";
     TooManyJobIds, "TOO_MANY_JOB_IDS", ResourceExhausted, "The server has no room for another `once` ID.";
     AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, "The keys are already frozen by another operator or for another reason.";
     WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, "The new freeze would expire before the existing one.";
     RulesChanged, "RULES_CHANGED", Unavailable, "The session was closed because its client has lost a permission.";
+    AccessChanged, "ACCESS_CHANGED", FailedPrecondition, "The tokens or rules have changed since they were read.";
     LeftOut, "LEFT_OUT", Aborted, "The call depends on a lock request that was not granted immediately.";
 }
 

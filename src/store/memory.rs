@@ -15,7 +15,7 @@ use ticketlock_core::sharding::ShardCount;
 
 use super::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, Store, StoreError, StoreInfo,
-    StoreLoad, StoreStatus, StoredHistory, StoredPause,
+    StoreLoad, StoreStatus, StoredAccess, StoredHistory, StoredPause,
 };
 use crate::store::shard_records::{ShardRecords, put_numbered_last};
 use crate::sync::Mutex;
@@ -137,6 +137,11 @@ impl Store for MemoryStore {
 
     fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
         let error = StoreError::Unavailable("the memory store does not support backups".to_owned());
+        Box::pin(ready(Err(error)))
+    }
+
+    fn set_access(&self, _: StoredAccess) -> BoxFuture<'_, Result<(), StoreError>> {
+        let error = StoreError::Unavailable("the memory store does not keep invitations".to_owned());
         Box::pin(ready(Err(error)))
     }
 

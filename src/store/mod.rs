@@ -34,6 +34,7 @@ pub(crate) use failover::{OpenStream, Successor};
 pub use journal::JournalStore;
 pub use logins::Logins;
 pub use memory::MemoryStore;
+pub use settings::StoredAccess;
 pub(crate) use shard_records::shrink_if_sparse;
 pub use sizes::change_bytes;
 pub(crate) use types::WakeFn;
@@ -82,6 +83,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns a consistent copy of all records, for `ticketlock restore`.
     fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>>;
+
+    /// Replaces the invitations and removals, provided that `access` has the version after the stored one. Otherwise,
+    /// fails with [`StoreError::Fenced`].
+    fn set_access(&self, access: StoredAccess) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Returns the grant pause if this server is active and its store was just restored, or its records are in doubt
     /// after a rollback.
@@ -136,6 +141,11 @@ impl StoreInfo {
         let mut role = self.role.clone()?;
         role.borrow_and_update();
         Some(role)
+    }
+
+    /// Returns true if all servers that clients can use read this store, so that invitations belong in it.
+    pub(crate) fn shares_access(&self) -> bool {
+        self.role.is_some() && self.partition.is_none()
     }
 
     #[must_use]

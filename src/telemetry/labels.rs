@@ -24,6 +24,8 @@ pub enum Rpc {
     GetServerInfo,
     Backup,
     Drain,
+    GetAccess,
+    ChangeAccess,
     /// Health checks, reflection, and unknown calls.
     Other,
 }
@@ -49,6 +51,8 @@ impl Rpc {
             "/ticketlock.v1.LockService/GetServerInfo" => Self::GetServerInfo,
             "/ticketlock.v1.AdminService/Backup" => Self::Backup,
             "/ticketlock.v1.AdminService/Drain" => Self::Drain,
+            "/ticketlock.v1.AdminService/GetAccess" => Self::GetAccess,
+            "/ticketlock.v1.AdminService/ChangeAccess" => Self::ChangeAccess,
             _ => Self::Other,
         }
     }
@@ -58,7 +62,7 @@ impl Rpc {
     pub const fn is_for_operators(self) -> bool {
         matches!(
             self,
-            Self::ForceUnlock | Self::CancelTicket | Self::Backup | Self::Drain
+            Self::ForceUnlock | Self::CancelTicket | Self::Backup | Self::Drain | Self::GetAccess | Self::ChangeAccess
         )
     }
 
@@ -81,6 +85,8 @@ impl Rpc {
             Self::GetServerInfo => "GetServerInfo",
             Self::Backup => "Backup",
             Self::Drain => "Drain",
+            Self::GetAccess => "GetAccess",
+            Self::ChangeAccess => "ChangeAccess",
             Self::Other => "other",
         }
     }

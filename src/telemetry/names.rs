@@ -179,7 +179,7 @@ metrics! {
     WARNING = Gauge, "ticketlock_warning", ["kind"],
         "1 while a health warning is active, otherwise 0, by kind: hanging_commit, slow_commits, cannot_take_over, \
          certificate_expired, certificate_expiring, database_certificate_expiring, access_token_expiring, \
-         grants_paused, reload_failed, maintenance_failed, transaction_pooler.";
+         access_differs, grants_paused, reload_failed, maintenance_failed, transaction_pooler.";
     CERTIFICATE_EXPIRY = Gauge, "ticketlock_certificate_expiry_timestamp_seconds", [],
         "Unix time of the earliest expiry among the certificates in tls-cert. Absent without TLS.";
     ACTIVE = Gauge, "ticketlock_active", [],

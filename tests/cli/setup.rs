@@ -190,10 +190,27 @@ fn a_standby_can_be_added_later() {
     site.run("init --renew b.locks.example.com:9000", 0);
     let urls = ["https://locks.example.com:8476", "https://b.locks.example.com:9000"];
     assert_eq!(site.invite("ann --operator").endpoints, urls);
+}
 
-    let mut remove = site.command("invite --remove ann");
-    remove.env("TICKETLOCK_STORE", "postgres://ann@127.0.0.1/locks");
-    assert_has(&output_of(&mut remove, 0), &["access.toml to every other server"]);
+/// Goal: without a running server, `invite` only changes the file if that is enough or if it says what is missing.
+#[test]
+fn a_removal_needs_the_shared_store() {
+    let site = Site::new("locks.example.com");
+    let run = |arguments: &str, query: &str, status: i32| {
+        let mut command = site.command(arguments);
+        command.env("TICKETLOCK_STORE", format!("postgres://ann@127.0.0.1/locks{query}"));
+        output_of(&mut command, status)
+    };
+    let copy = "access.toml to every other server";
+
+    assert_has(&run("invite ann --operator", "", 0), &["only in the access file", copy]);
+    assert_has(&run("invite --remove ann", "", 1), &["nothing was revoked"]);
+    assert_has(&run("invite --export", "", 1), &["nothing was exported"]);
+    assert_has(&run("invite --list", "", 0), &["lacks stored invitations", "ann"]);
+    assert_has(
+        &run("invite --remove ann", "?partition=default", 0),
+        &["revoked 1", copy],
+    );
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod credentials;
 mod drain;
 mod etcd;
 mod followers;
+mod invitations;
 mod partitions;
 mod postgres;
 mod servers;

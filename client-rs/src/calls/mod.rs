@@ -10,6 +10,7 @@ pub(crate) mod follower;
 pub(crate) mod history;
 pub(crate) mod operator;
 mod reads;
+mod stored_access;
 pub(crate) mod watch;
 
 use std::future::Future;

@@ -40,11 +40,13 @@ pub struct InitArgs {
     sudo ticketlock invite --remove ann\n\n\
     The invitation is printed as one line. Keep it secret, and pass it to `ticketlock join` or set it as \
     TICKETLOCK_INVITATION.\n\n\
+    With PostgreSQL or etcd, run this command on the active server's host. It records the change in the shared store, so \
+    that it also applies after a failover.\n\n\
     While the identity has a valid access token, --prefix and --operator cannot change its permissions. Once all its \
     tokens have expired, these options replace the rules that `invite` wrote, except rules whose `allow` list you edited.")]
 pub struct InviteArgs {
     /// Identity of the client. It is prepended to the owner name of the client's locks.
-    #[arg(required_unless_present = "list")]
+    #[arg(required_unless_present_any = ["list", "export"])]
     pub identity: Option<String>,
     /// Allow locking and inspecting keys with this prefix, or all keys with ''. Can be repeated.
     #[arg(long, value_parser = parse_prefix)]
@@ -59,6 +61,10 @@ pub struct InviteArgs {
     /// List the invitations, without their secrets.
     #[arg(long, conflicts_with_all = ["identity", "remove", "prefix", "operator", "expires", "address", "ca"])]
     pub list: bool,
+    /// Move the invitations and removals from the running server's store into its access file. Do this before a
+    /// downgrade, a move to the file store, or adding partitions.
+    #[arg(long, conflicts_with_all = ["identity", "list", "remove", "prefix", "operator", "expires", "address", "ca"])]
+    pub export: bool,
     /// Revoke all invitations for IDENTITY. To revoke only one, pass its ID from --list instead.
     ///
     /// Revoking an identity's last invitation also removes its access rules, and its clients then lose their locks.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
+use ticketlock::internals::access::stored::StoredEntries;
 use ticketlock::internals::config::values::{StoreUrl, parse_store};
 use ticketlock::internals::service::IdSource;
 use ticketlock::internals::store::journal::{Backup, Database, EntryHeader, JournalContent, Journals};
@@ -156,6 +157,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let (backup, file) = read_backup(&args.file)?;
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
     backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));
+    let stored = StoredEntries::of(&backup.access).map_err(anyhow::Error::msg)?;
+    let identities = stored.identities();
 
     let mut owner = None;
     let store = match &args.store {
@@ -200,6 +203,15 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         ));
     }
 
+    if backup.access.needs_export() {
+        print_message("invitations and removals after the backup are undone; check `ticketlock invite --list`");
+        if matches!(args.store, StoreUrl::File(_)) {
+            print_message(
+                "after the start, move the stored ones into the access file with `ticketlock invite --export`",
+            );
+        }
+    }
+
     let shards = backup.shards();
     let tokens_above = backup.tokens_above;
     match args.output {
@@ -227,8 +239,17 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 short_duration(backup.pause)
             ))?;
             print_line(&format!("fencing tokens start above {tokens_above}"))?;
+            if !identities.is_empty() {
+                let names = Vec::from_iter(identities.iter().map(|identity| format!("{identity:?}")));
+                print_line(&format!(
+                    "the stored invitations admit these identities: {}",
+                    names.join(", ")
+                ))?;
+            }
         }
-        Format::Json => print_json(&json!({ "store": store, "shards": shards, "tokens_above": tokens_above }))?,
+        Format::Json => print_json(&json!({
+            "store": store, "shards": shards, "tokens_above": tokens_above, "identities": identities,
+        }))?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ticketlock_client::Client;
 use ticketlock_client::platform::{Dial, Io};
+use ticketlock_client::{Client, Error};
 use tokio::net::UnixStream;
 
 use crate::cli::client::default_owner;
@@ -24,14 +24,19 @@ impl SocketServer {
     /// crash can leave a stale one behind.
     pub async fn find(folder: Option<&Path>) -> Option<Self> {
         for path in list_sockets(folder?, DEPTH_MAX) {
-            let builder = Client::builder()
-                .endpoint("http://localhost:80")
-                .dial(dial(path.clone()));
-            if let Ok(client) = builder.owner(default_owner()).accept_standby(true).connect().await {
-                return Some(Self { path, client });
+            if let Ok(server) = Self::connect(path).await {
+                return Some(server);
             }
         }
         None
+    }
+
+    pub async fn connect(path: PathBuf) -> Result<Self, Error> {
+        let builder = Client::builder()
+            .endpoint("http://localhost:80")
+            .dial(dial(path.clone()));
+        let client = builder.owner(default_owner()).accept_standby(true).connect().await?;
+        Ok(Self { path, client })
     }
 }
 

@@ -1,4 +1,6 @@
-//! The `ticketlock invite` subcommand, which creates, lists and revokes invitations. Only the access file records them.
+//! The `ticketlock invite` subcommand, which creates, lists and revokes invitations.
+//!
+//! They are recorded in the store of a running server if all servers share it, and otherwise in the access file.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -6,14 +8,17 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
-use ticketlock::internals::access::edit::{AccessText, ListedToken};
+use ticketlock::internals::access::edit::{AccessText, ID_DIGITS, ListedToken};
 use ticketlock::internals::access::hash;
+use ticketlock::internals::access::stored::StoredEntries;
 use ticketlock::internals::config::values::StoreUrl;
 use ticketlock_input::without_secrets;
 
 use super::access_file;
+use super::access_store::AccessStore;
 use super::destination::{self, Destination};
 use super::layout::Layout;
+use super::running_server;
 use super::secret_output::print_secret;
 use crate::cli::args::connection::is_forbidden;
 use crate::cli::args::setup::InviteArgs;
@@ -22,36 +27,135 @@ use crate::cli::invitation::Invitation;
 use crate::cli::output::{counted, header, print_line, print_message, printable, shell_word, table, time_text};
 use crate::cli::settings::{FILE_VARIABLE, Settings, list_problems};
 
-/// An invitation's ID is this many leading hex digits of its token's hash in the access file.
-const ID_DIGITS: usize = 8;
+const NO_SERVER: &str =
+    "no server with this configuration responds on its admin socket, or it has not been upgraded yet";
+const RUN_ON_ACTIVE: &str = "Run this command on the active server's host, as root or the server's user. If the server \
+     is running there, set admin-socket in its configuration";
 
-pub fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
+/// Where changes are recorded.
+enum Target<'a> {
+    Store(AccessStore<'a>),
+    File(&'a Path),
+}
+
+impl Target<'_> {
+    async fn change<T>(&self, edit: impl FnMut(&mut AccessText) -> Result<T, String>) -> anyhow::Result<T> {
+        match self {
+            Self::Store(store) => store.change(edit).await,
+            Self::File(path) => access_file::change(path, edit),
+        }
+    }
+}
+
+pub async fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
     let layout = Layout::new(args.dir.as_deref())?;
     let server = read_server_settings(args, &layout)?;
     let path = server.access.as_deref().context(
         "no server configuration with an access file was found; run `ticketlock init NAME` first, or specify the \
          configuration with --dir or --config",
     )?;
+    match AccessStore::find(&server, path).await? {
+        Some(store) => use_store(store, args, &layout, &server, path).await?,
+        None => use_file(args, &layout, &server, path).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn use_store(
+    store: AccessStore<'_>,
+    args: &InviteArgs,
+    layout: &Layout,
+    server: &ServeArgs,
+    path: &Path,
+) -> anyhow::Result<()> {
+    match &args.identity {
+        Some(name) if args.remove => remove(&Target::Store(store), name, args).await,
+        Some(identity) => {
+            create(
+                &Target::Store(store),
+                identity,
+                args,
+                destination::find(args, layout, server)?,
+            )
+            .await
+        }
+        None if args.export => {
+            store.export().await?;
+            print_line(&format!(
+                "moved the stored invitations and removals into {}",
+                path.display()
+            ))?;
+            print_copy_reminder(path);
+            Ok(())
+        }
+        None => {
+            let access = store.read().await?;
+            if access.active_server.is_some() {
+                print_message("the server on this host is a standby, so the list may lack recent changes");
+            }
+            list(&access.combined, Some(&access.stored))
+        }
+    }
+}
+
+async fn use_file(args: &InviteArgs, layout: &Layout, server: &ServeArgs, path: &Path) -> anyhow::Result<()> {
     // Fail here if the access file is missing, instead of letting `change` create it. With a relative path in a
     // variable, the new file would not be the one that the server reads.
     let access = access_file::read(path)?;
-
-    let Some(identity) = &args.identity else {
-        return list(&access);
+    let database = match &server.store {
+        StoreUrl::Postgres(url) | StoreUrl::Etcd(url) => Some(url),
+        StoreUrl::File(_) | StoreUrl::Memory => None,
     };
-    if args.remove {
-        remove(path, identity, args)?;
-    } else {
-        create(path, identity, args, destination::find(args, &layout, &server)?)?;
+    let is_partition = |url: &String| url.split(['?', '&']).any(|part| part.starts_with("partition="));
+    let lacks_store = database.is_some_and(|url| !is_partition(url));
+
+    match &args.identity {
+        Some(_) if args.remove && lacks_store => {
+            bail!(
+                "nothing was revoked, because the removal must reach the shared store, but {NO_SERVER}. {RUN_ON_ACTIVE}"
+            )
+        }
+        Some(name) if args.remove => remove(&Target::File(path), name, args).await?,
+        Some(identity) => {
+            create(
+                &Target::File(path),
+                identity,
+                args,
+                destination::find(args, layout, server)?,
+            )
+            .await?
+        }
+        None if args.export => {
+            let is_running = running_server::find(server, path).await.is_some();
+            ensure!(is_running, "nothing was exported, because {NO_SERVER}. {RUN_ON_ACTIVE}");
+            return Ok(print_line("the store has nothing to export")?);
+        }
+        None => {
+            if lacks_store {
+                print_message(&format!(
+                    "warning: the list lacks stored invitations and removals, because {NO_SERVER}"
+                ));
+            }
+            return list(&access, None);
+        }
     }
 
-    if matches!(server.store, StoreUrl::Postgres(_) | StoreUrl::Etcd(_)) {
+    if lacks_store {
         print_message(&format!(
-            "copy {} to every other server that shares this store, including standbys",
-            path.display()
+            "the invitation is only in the access file, because {NO_SERVER}"
         ));
     }
-    Ok(ExitCode::SUCCESS)
+    if database.is_some() {
+        print_copy_reminder(path);
+    }
+    Ok(())
+}
+
+fn print_copy_reminder(path: &Path) {
+    print_message(&format!(
+        "copy {} to every other server that shares this store, including standbys",
+        path.display()
+    ));
 }
 
 /// Reads the server's configuration file and environment variables as `serve` does.
@@ -80,7 +184,12 @@ fn read_server_settings(args: &InviteArgs, layout: &Layout) -> anyhow::Result<Bo
     }
 }
 
-fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destination) -> anyhow::Result<()> {
+async fn create(
+    target: &Target<'_>,
+    identity: &str,
+    args: &InviteArgs,
+    destination: Destination,
+) -> anyhow::Result<()> {
     let mut invitation = Invitation::default();
     invitation.identity = identity.to_owned();
     invitation.token = access_file::random_token();
@@ -88,7 +197,9 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     for authority in &destination.authorities {
         invitation.add_authority(authority);
     }
-    let notes = access_file::change(path, |access| add_entries(access, args, &mut invitation))?;
+    let notes = target
+        .change(|access| add_entries(access, args, &mut invitation))
+        .await?;
 
     for note in notes {
         print_message(&note);
@@ -103,7 +214,10 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
             "the client will use its system trust store; to include a private CA in the invitation, use --ca",
         );
     }
-    print_message("a running server accepts the invitation within 5 s");
+    print_message(match target {
+        Target::Store(_) => "the invitation is in the store, so it also works after a failover",
+        Target::File(_) => "a running server accepts the invitation within 5 s",
+    });
     print_message(
         "keep the invitation secret; on the client, paste it into `ticketlock join` or set it as TICKETLOCK_INVITATION",
     );
@@ -116,7 +230,7 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     })
 }
 
-/// Adds the access token and the rules to the access file, and fills in the rest of the invitation. Returns notes about
+/// Adds the access token and the rules, and fills in the rest of the invitation. Returns notes about
 /// where the resulting permissions differ from the options.
 fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invitation) -> Result<Vec<String>, String> {
     let identity = &invitation.identity;
@@ -247,24 +361,36 @@ fn removal_command(identity: &str, args: &InviteArgs) -> String {
     format!("{command} --remove {separator}{}", shell_word(identity))
 }
 
-fn list(access: &AccessText) -> anyhow::Result<ExitCode> {
-    let mut rows = vec![header(&["ID", "IDENTITY", "EXPIRES", "RIGHTS"])];
+/// Lists the tokens. With `stored`, also shows where each one is recorded.
+fn list(access: &AccessText, stored: Option<&StoredEntries>) -> anyhow::Result<()> {
+    let mut columns = vec!["ID", "IDENTITY", "EXPIRES"];
+    columns.extend(stored.map(|_| "SOURCE"));
+    columns.push("RIGHTS");
+
+    let mut rows = vec![header(&columns)];
     for token in access.tokens() {
         let expires = match token.expires {
             None => "never".to_owned(),
             Some(_) if token.has_expired() => "expired".to_owned(),
             Some(end) => time_text(UNIX_EPOCH + Duration::from_secs(end)),
         };
-        let rights = access.rights(&token.identity).join("; ");
-        rows.push(vec![id_of(&token.sha256), printable(&token.identity), expires, rights]);
+        let mut row = vec![id_of(&token.sha256), printable(&token.identity), expires];
+        if let Some(stored) = stored {
+            let source = if stored.has_token(&token.sha256) {
+                "store"
+            } else {
+                "file"
+            };
+            row.push(source.to_owned());
+        }
+        row.push(access.rights(&token.identity).join("; "));
+        rows.push(row);
     }
-    print_line(table(&rows).trim_end())?;
-    Ok(ExitCode::SUCCESS)
+    Ok(print_line(table(&rows).trim_end())?)
 }
 
-fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
-    let mut notes = Vec::new();
-    let removed = access_file::change(path, |access| {
+async fn remove(target: &Target<'_>, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
+    let edit = |access: &mut AccessText| {
         let mut tokens = access.tokens();
         tokens.retain(|token| token.identity == name || id_of(&token.sha256) == name);
         let Some(first) = tokens.first() else {
@@ -277,6 +403,7 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
         for token in &tokens {
             access.remove_token(token)?;
         }
+        let mut notes = Vec::new();
         let identity = &first.identity;
         let rights = access.rights(identity).join("\n  ");
         if !valid_tokens(access, identity).is_empty() && !rights.is_empty() {
@@ -285,19 +412,19 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
             ));
             notes.push(way_back(identity, args));
         }
-        Ok(format!(
-            "{} for {:?}",
-            counted(tokens.len() as u64, "invitation"),
-            first.identity
-        ))
-    })?;
+        let removed = format!("{} for {identity:?}", counted(tokens.len() as u64, "invitation"));
+        Ok((removed, notes))
+    };
+    let (removed, notes) = target.change(edit).await?;
 
     for note in notes {
         print_message(&note);
     }
-    Ok(print_line(&format!(
-        "revoked {removed}; a running server applies the change within 5 s"
-    ))?)
+    let effect = match target {
+        Target::Store(_) => "the removal is in the store, so it applies to all servers",
+        Target::File(_) => "a running server applies the change within 5 s",
+    };
+    Ok(print_line(&format!("revoked {removed}; {effect}"))?)
 }
 
 fn id_of(sha256: &str) -> String {

@@ -3,6 +3,7 @@
 //! They only write what people can also write by hand. Each checks all that it can before its first change.
 
 mod access_file;
+mod access_store;
 mod account;
 mod certificates;
 mod destination;
@@ -13,5 +14,6 @@ pub mod join;
 mod layout;
 pub mod new_token;
 mod prompt;
+mod running_server;
 mod secret_output;
 mod settings_file;

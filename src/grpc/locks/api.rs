@@ -62,7 +62,17 @@ impl LockApi {
     fn respond<T>(&self, result: Result<T, ApiError>) -> Result<Response<T>, Status> {
         result
             .map(Response::new)
-            .map_err(|error| self.telemetry.error_status(error))
+            .map_err(|error| self.telemetry.error_status(self.redirect_denial(error)))
+    }
+
+    /// Replaces a denial with a redirect if this standby has not read the stored rules yet, which may allow the call.
+    fn redirect_denial(&self, error: ApiError) -> ApiError {
+        let store = self.service.store().info();
+        if error.reason() == ErrorReason::PermissionDenied && store.shares_access() && store.settings.access().is_none()
+        {
+            return self.service.require_active().err().unwrap_or(error);
+        }
+        error
     }
 
     /// Authorizes a lock request and records its client in it. With an access file, also qualifies the owner with the

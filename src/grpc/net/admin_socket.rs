@@ -69,22 +69,31 @@ impl AdminSocket {
     /// Returns the path for a server with this port, in a directory that only its user can open. The temporary
     /// directory is the last choice, because a service can have a private one.
     pub fn default_path(port: u16) -> io::Result<PathBuf> {
-        let name = format!("ticketlock-{}", geteuid().as_raw());
+        let mut dirs = Self::default_dirs(geteuid().as_raw());
+        let temporary = dirs.pop().unwrap_or_default();
+        let dir = dirs.into_iter().find(|dir| create_private(dir).is_ok());
+        let dir = dir.unwrap_or(temporary);
+        create_private(&dir)?;
+        Ok(dir.join(format!("{port}.sock")))
+    }
+
+    /// Returns the directories that a server of this OS user tries, in order, if it has the environment of this process.
+    #[must_use]
+    pub fn default_dirs(user: u32) -> Vec<PathBuf> {
+        let name = format!("ticketlock-{user}");
         // systemd separates several directories with colons.
         let within = |variable, name| {
             let directories = std::env::var_os(variable)?;
             let first = std::env::split_paths(&directories).find(|path| path.is_absolute())?;
             Some(first.join(name))
         };
-        let preferred = [
+        let dirs = [
             within("RUNTIME_DIRECTORY", "admin"),
             within("XDG_RUNTIME_DIR", "ticketlock"),
             Some(Path::new("/run").join(&name)),
+            Some(std::env::temp_dir().join(&name)),
         ];
-        let dir = preferred.into_iter().flatten().find(|dir| create_private(dir).is_ok());
-        let dir = dir.unwrap_or_else(|| std::env::temp_dir().join(name));
-        create_private(&dir)?;
-        Ok(dir.join(format!("{port}.sock")))
+        dirs.into_iter().flatten().collect()
     }
 
     /// Recreates the socket if its file was deleted. Fails if another user has recreated the directory in the meantime.

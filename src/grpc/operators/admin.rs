@@ -17,6 +17,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::audit::{AuditLog, AuditedOperation};
+use crate::access::Access;
 use crate::grpc::convert::admin_requests::{self, OperatorRequest};
 use crate::grpc::convert::requests::revoke_within;
 use crate::grpc::convert::responses;
@@ -38,6 +39,7 @@ pub struct AdminApi {
     pub(super) service: Service,
     pub(super) telemetry: Arc<Telemetry>,
     pub(in crate::grpc) audit_log: Arc<AuditLog>,
+    pub(super) access: Option<Arc<Access>>,
     /// Has a single permit, for the backup in progress.
     backups: Arc<Semaphore>,
 }
@@ -45,7 +47,7 @@ pub struct AdminApi {
 impl AdminApi {
     /// Creates the API of a service.
     #[must_use]
-    pub fn new(service: Service, telemetry: Arc<Telemetry>, audit_log: AuditLog) -> Self {
+    pub fn new(service: Service, telemetry: Arc<Telemetry>, audit_log: AuditLog, access: Option<Arc<Access>>) -> Self {
         let audit_log = Arc::new(audit_log);
         let own_service = service.clone();
         let own_log = Arc::clone(&audit_log);
@@ -54,6 +56,7 @@ impl AdminApi {
             service,
             telemetry,
             audit_log,
+            access,
             backups: Arc::new(Semaphore::new(1)),
         }
     }
@@ -269,6 +272,17 @@ impl AdminService for AdminApi {
 
     async fn drain(&self, request: Request<v1::DrainRequest>) -> Result<Response<v1::DrainResponse>, Status> {
         self.respond(self.stop_server(&request).await)
+    }
+
+    async fn get_access(&self, _: Request<v1::GetAccessRequest>) -> Result<Response<v1::GetAccessResponse>, Status> {
+        self.respond(self.read_access().await)
+    }
+
+    async fn change_access(
+        &self,
+        request: Request<v1::ChangeAccessRequest>,
+    ) -> Result<Response<v1::ChangeAccessResponse>, Status> {
+        self.respond(self.store_access(&request).await)
     }
 
     async fn force_unlock(

@@ -4,5 +4,6 @@ pub mod admin;
 pub mod audit;
 mod console;
 mod control;
+mod invitations;
 pub(super) mod operator;
 mod overview;

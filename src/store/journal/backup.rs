@@ -12,6 +12,7 @@ use super::live_records::LiveRecords;
 use super::partition::AssignmentVersion;
 use super::record_format::{StartTimes, Unreadable};
 use super::rollback::UNKNOWN_LEASES_PAUSE;
+use crate::store::settings::StoredAccess;
 use crate::system::clock::unix_time;
 use crate::system::random::IdSource;
 
@@ -26,6 +27,7 @@ pub struct Backup<'a> {
     pub clock_lead: Duration,
     /// How long the restored store pauses grants, because the backup lacks the locks that were granted after it.
     pub pause: Duration,
+    pub access: StoredAccess,
     pub(super) assignment: Option<AssignmentVersion>,
     header: EntryHeader,
     changes: &'a [u8],
@@ -57,6 +59,7 @@ impl<'a> Backup<'a> {
                 .pause_left(&header)
                 .unwrap_or_default()
                 .max(UNKNOWN_LEASES_PAUSE),
+            access: records.access.value,
             assignment,
             header,
             changes,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ticketlock_core::record::Change;
 
+use super::access_record::AccessRecord;
 use super::driver::DriverError;
 use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
 use super::job_list::JobList;
@@ -29,6 +30,7 @@ pub(super) enum EntryPart {
         bytes: usize,
     },
     Jobs(JobList),
+    Access(AccessRecord),
     End {
         /// The encoded size of the whole entry.
         bytes: usize,
@@ -80,6 +82,8 @@ pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Res
             });
         } else if let Some(jobs) = JobList::decode(number, encoded)? {
             emit(EntryPart::Jobs(jobs));
+        } else if let Some(access) = AccessRecord::decode(number, encoded)? {
+            emit(EntryPart::Access(access));
         }
     }
 

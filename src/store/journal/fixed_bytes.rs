@@ -19,10 +19,12 @@ use ticketlock_core::types::{
     Token,
 };
 
+use super::access_record::AccessRecord;
 use super::encode::{EncodedChanges, encode_change};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, UnsyncedMarker, WriterState, check_entry};
 use super::job_list::JobList;
 use super::record_format::{StartTimes, decode_change};
+use crate::store::StoredAccess;
 
 const SHARD: u32 = 5;
 const UNIX_SECONDS: u64 = 1_800_000_000;
@@ -511,6 +513,21 @@ fn the_job_list() {
 
     let decoded = JobList::decode(1, &written).expect("a readable change");
     assert_eq!(decoded.map(|list| list.times), Some(times));
+}
+
+#[test]
+fn the_stored_invitations() {
+    let access = StoredAccess {
+        version: 3,
+        content: "{}".into(),
+        is_exported: true,
+    };
+    let written = AccessRecord::encode(&access);
+    check_written("access", &written);
+    assert_eq!(decode_change(&mut written.as_slice()), Ok(None));
+
+    let decoded = AccessRecord::decode(1, &written).expect("a readable change");
+    assert_eq!(decoded.map(|record| record.value), Some(access));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use ticketlock_core::types::Time;
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::encode::EncodedChanges;
 use super::entry::EntryHeader;
+use crate::store::settings::StoredAccess;
 use crate::store::types::{AcquiredShard, CommitCallback, HistoryQuery, StoreError, StoredHistory};
 use crate::sync::{AtomicUsize, Mutex, Notify, Ordering, oneshot};
 use crate::system::clock::Clock;
@@ -21,6 +22,7 @@ pub(super) enum WriterRequest {
         shard: u32,
         reply: oneshot::Sender<Result<AcquiredShard, StoreError>>,
     },
+    SetAccess(StoredAccess, CommitCallback),
     Backup(oneshot::Sender<Vec<u8>>),
     History(HistoryQuery, oneshot::Sender<StoredHistory>),
     /// Asks the writer for an entry, even if there are no changes. If the journal is not shared, the writer skips the

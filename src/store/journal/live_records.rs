@@ -11,12 +11,14 @@ use std::time::Duration;
 use ticketlock_core::record::{ActivePeriod, Change, DelayRecord, NumberedRecord, Records, TicketRecord};
 use ticketlock_core::types::TicketId;
 
+use super::access_record::AccessRecord;
 use super::decode::EntryPart;
 use super::encode::{EncodedChanges, encode_change};
 use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
 use super::offload::offload;
 use super::record_format::{StartTimes, period_to_wire};
+use crate::store::settings::StoredAccess;
 use crate::store::shard_records::{Applied, RecordKey, ShardRecords};
 use crate::store::types::{HistoryQuery, StoredHistory};
 
@@ -71,6 +73,7 @@ pub(super) struct LiveRecords {
     /// The shard and ticket of each grant since the last committed entry. No client knows about these grants yet.
     uncommitted_grants: Vec<(u32, TicketId)>,
     pub(super) jobs: JobList,
+    pub(super) access: AccessRecord,
 }
 
 impl LiveRecords {
@@ -95,6 +98,7 @@ impl LiveRecords {
             is_restore_pause: false,
             uncommitted_grants: Vec::new(),
             jobs: JobList::default(),
+            access: AccessRecord::default(),
         }
     }
 
@@ -138,6 +142,7 @@ impl LiveRecords {
                 self.apply(shard, change, times, bytes);
             }
             EntryPart::Jobs(jobs) => self.jobs = jobs,
+            EntryPart::Access(access) => self.access = access,
             EntryPart::End { bytes } => self.finish_entry(bytes),
         }
     }
@@ -158,6 +163,9 @@ impl LiveRecords {
         if self.jobs.entry < low {
             self.jobs = JobList::default();
         }
+        if self.access.entry < low {
+            self.access = AccessRecord::default();
+        }
     }
 
     /// Describes the first difference from `cold`, which has replayed only the entries from its `low` on.
@@ -167,9 +175,10 @@ impl LiveRecords {
             let times = (live.unix_seconds, live.active_time);
             let pause = (live.pause_end, live.is_restore_pause);
             format!(
-                "low {}, sizes {sizes:?}, times {times:?}, pause {pause:?}, {:?}",
+                "low {}, sizes {sizes:?}, times {times:?}, pause {pause:?}, {:?}, {:?}",
                 live.low(),
-                live.jobs
+                live.jobs,
+                live.access
             )
         };
         for (shard, (own, cold)) in self.shards.iter().zip(cold.shards.iter()).enumerate() {
@@ -329,10 +338,16 @@ impl LiveRecords {
         {
             self.jobs.write(current.number, entry);
         }
+        if self.access.entry < self.low()
+            && self.access.value.version > 0
+            && let Some(current) = self.entries.back()
+        {
+            self.access.write(current.number, entry);
+        }
     }
 
     fn needs_compaction(&self) -> bool {
-        self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes) + GARBAGE_BYTES_MAX
+        self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes + self.access.bytes) + GARBAGE_BYTES_MAX
     }
 
     /// Discards the current entry, which must be empty.
@@ -369,6 +384,7 @@ impl LiveRecords {
     pub(super) fn snapshot(&self) -> Snapshot {
         Snapshot {
             shards: Arc::clone(&self.shards),
+            access: self.access.value.clone(),
         }
     }
 
@@ -456,12 +472,13 @@ impl LiveRecords {
 /// An immutable view of the live records, which another thread can encode for a backup.
 pub(super) struct Snapshot {
     shards: Arc<[ShardRecords<Location>]>,
+    access: StoredAccess,
 }
 
 impl Snapshot {
     /// Encodes all records as the changes of a single entry.
     pub(super) fn encode(self) -> Vec<u8> {
-        let mut changes = Vec::new();
+        let mut changes = AccessRecord::encode(&self.access);
         for (shard, records) in (0..).zip(self.shards.iter()) {
             for (location, change) in records.keys().filter_map(|key| records.get(&key)) {
                 encode_change(shard, &change, location.times, &mut changes);

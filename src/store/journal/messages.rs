@@ -204,7 +204,26 @@ pub(super) struct WireChange {
     /// Written with the no-op kind `DeleteEnd(0)`, like `put_run`.
     #[prost(message, optional, boxed, tag = "22")]
     pub(super) put_unlock: Option<Box<WireUnlock>>,
-    // Tag 23 is reserved for `WireJobListChange`.
+    // Tags 23 and 24 are reserved for `WireJobListChange` and `WireAccessChange`.
+}
+
+/// The change that stores invitations and removals. When decoded as a [`WireChange`], it is the no-op `DeleteEnd(0)`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireAccessChange {
+    #[prost(uint64, optional, tag = "6")]
+    pub(super) delete_end: Option<u64>,
+    #[prost(message, optional, tag = "24")]
+    pub(super) access: Option<WireAccess>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireAccess {
+    #[prost(uint64, tag = "1")]
+    pub(super) version: u64,
+    #[prost(string, tag = "2")]
+    pub(super) content: String,
+    #[prost(bool, tag = "3")]
+    pub(super) is_exported: bool,
 }
 
 /// The change that stores the list of monitored jobs. When decoded as a [`WireChange`], it is the no-op `DeleteEnd(0)`.

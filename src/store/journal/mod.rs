@@ -22,6 +22,7 @@
 //!
 //! Invariant: an append succeeds only if it directly follows the newest entry, so two servers can never both write.
 
+mod access_record;
 mod backup;
 mod capacity;
 mod commit_delay;
@@ -56,7 +57,7 @@ use ticketlock_input::validity::Validity;
 
 use super::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, Failover, HistoryQuery, Role, Store, StoreError,
-    StoreInfo, StoreLoad, StoreStatus, StoredHistory, StoredPause,
+    StoreInfo, StoreLoad, StoreStatus, StoredAccess, StoredHistory, StoredPause,
 };
 use crate::store::credentials::CredentialCheck;
 use crate::store::login_probe::LoginProbe;
@@ -430,6 +431,12 @@ impl Store for JournalStore {
         let aborted =
             "the backup was aborted because the server stepped down to standby, or its store failed or was closed";
         Box::pin(async move { backup.await.map_err(|_| StoreError::Unavailable(aborted.to_owned())) })
+    }
+
+    fn set_access(&self, access: StoredAccess) -> BoxFuture<'_, Result<(), StoreError>> {
+        let (callback, committed) = CommitCallback::channel();
+        self.inbox.push(WriterRequest::SetAccess(access, callback));
+        Box::pin(committed)
     }
 
     fn pause(&self) -> Option<StoredPause> {

@@ -31,6 +31,9 @@ const LOG_TARGET: &str = "ticketlock::store::journal::database";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a standby may need to take over once the journal has been idle for `FAILOVER_TIMEOUT`.
 const TAKEOVER_TIME: Duration = Duration::from_millis(600);
+const EXPORT_FIRST: &str = "the store has invitations or removals, which keyspace partitions do not share. Use it without \
+     partition= in the store URL, run `ticketlock invite --export` on the active server, and copy the access file to all \
+     servers first";
 
 /// The journals in one database. Each is named after its partition, except for the assignment's journal, which is named
 /// `ASSIGNMENT_MARK`.
@@ -78,10 +81,29 @@ impl<J: Journals> Database<J> {
     /// was lost, the server remains a standby until an operator recreates it.
     pub async fn partition_for_server(&self, ids: &IdSource) -> Result<Partition, DriverError> {
         let mut partition = self.partition()?;
+        self.check_access_exported(&partition).await?;
         let has_assignment = self.ensure_assignment(ids).await?;
         partition.was_lost = !has_assignment;
         partition.others = Some(Box::new(Self(self.0.clone())));
         Ok(partition)
+    }
+
+    /// Fails if a server is about to partition a store with invitations or removals, which the other partitions would
+    /// not enforce.
+    async fn check_access_exported(&self, partition: &Partition) -> Result<(), DriverError> {
+        if partition.name().is_empty() {
+            return Ok(());
+        }
+        let read = partition.read().await;
+        let is_partitioned = read.is_ok_and(|read| read.assignment.addresses.contains_key(DEFAULT_PARTITION));
+        if is_partitioned || !self.exists(DEFAULT_PARTITION).await? {
+            return Ok(());
+        }
+
+        if self.load(DEFAULT_PARTITION).await?.access.value.needs_export() {
+            return Err(rejection(EXPORT_FIRST.to_owned()));
+        }
+        Ok(())
     }
 
     /// Creates the initial assignment, in which `default` owns all keys, unless an assignment exists or the URL names
@@ -193,6 +215,9 @@ impl<J: Journals> Database<J> {
         }
 
         if !own.is_empty() {
+            if backup.assignment.is_none() && backup.access.needs_export() {
+                return Err(rejection(EXPORT_FIRST.to_owned()));
+            }
             if let Some(saved) = &backup.assignment {
                 self.restore_assignment(saved, &names, ids).await?;
             } else if !self.ensure_assignment(ids).await? {

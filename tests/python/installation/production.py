@@ -25,6 +25,7 @@ from installation.hosts import (
 )
 
 PAGE = "docs/operate/standby.md"
+ACCESS = "docs/operate/access.md"
 BACKUPS = "docs/operate/backups.md"
 COMPUTER = "computer"
 SERVERS = ["locks1", "locks2"]
@@ -75,9 +76,8 @@ class ProductionTest(HostsTest):
             *blocks("docs/operate/monitoring.md", "sh"),
             *blocks(BACKUPS, SHELL, "Schedule hourly backups"),
             *blocks("docs/operate/drill.md", SHELL),
-            *blocks(
-                "docs/operate/access.md", SHELL, "Sync access changes to a standby"
-            ),
+            *blocks(ACCESS, SHELL, "Manage access with a standby"),
+            *blocks(ACCESS, SHELL, "Sync access changes to a standby"),
             *blocks(BACKUPS, SHELL, "Recover from a lost PostgreSQL database"),
         ]
         self.machines = {name: Machine(self, name) for name in MACHINES}
@@ -316,11 +316,17 @@ class ProductionTest(HostsTest):
             self.machines[active].run(f"ticketlock {command}")
 
     def invite_the_servers(self) -> None:
-        (invitation,) = invitations(self.on("locks1"))
+        active, _ = self.wait_for_roles()
+        invite = self.next_block("the active server")
+        (invitation,) = invitations(self.machines[active].admin.follow(invite, ""))
+        self.on_both_servers(pasted=invitation)
+
+        self.machines["locks1"].run(
+            "ticketlock new-token extra --access /etc/ticketlock/access.toml"
+        )
         self.wait_for_log("differ from those of the active server")
         self.on(COMPUTER)
         self.wait_for_log("the same access tokens and rules as the active server again")
-        self.on_both_servers(pasted=invitation)
 
         active, standby = self.wait_for_roles()
         output = self.machines[standby].run(

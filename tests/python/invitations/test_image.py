@@ -68,7 +68,7 @@ class ImageTest(unittest.TestCase):
             self.assertIn("store=etcd", container.run(*HEALTH))
 
         invited = self.first.run("invite", "--dir=/data/setup", "ann", "--operator")
-        self.assertIn("to every other server", invited)
+        self.assertIn("the invitation is in the store", invited)
 
     def test_the_volume_wins_over_another_folder(self) -> None:
         self.first.set_store("file:/data/setup/store")

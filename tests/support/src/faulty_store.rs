@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ticketlock::internals::store::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, HistoryQuery, MemoryStore, Role, Store, StoreError, StoreInfo,
-    StoreLoad, StoreStatus, StoredHistory, StoredPause,
+    StoreLoad, StoreStatus, StoredAccess, StoredHistory, StoredPause,
 };
 use ticketlock::internals::sync::{Handle, Mutex, Notify, watch};
 use ticketlock_core::record::{Change, NumberedRecord, Records};
@@ -314,6 +314,10 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
         self.inner.backup()
+    }
+
+    fn set_access(&self, access: StoredAccess) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.inner.set_access(access)
     }
 
     fn pause(&self) -> Option<StoredPause> {

@@ -129,7 +129,7 @@ groups:
         annotations:
           summary: "The database client certificate on {{ $labels.instance }} is about to expire, or has expired"
           description: "Replace it, or all locks are lost when the server has to reconnect. Run `ticketlock health` to see the expiry time."
-      # The servers of a job normally have the same access file, so they share one alert.
+      # The servers of a job normally have the same access tokens, so they share one alert.
       - alert: TicketlockAccessTokenExpiring
         expr: max by (job) (ticketlock_warning{kind="access_token_expiring"}) == 1
         for: 5m
@@ -138,6 +138,15 @@ groups:
         annotations:
           summary: "An access token for {{ $labels.job }} expires within two weeks"
           description: "Its clients will lose their locks. Find the identity in the server log, and issue a new invitation."
+      # The delay leaves time to copy a file, or for Kubernetes to update a Secret in every pod.
+      - alert: TicketlockAccessDiffers
+        expr: max by (job, instance) (ticketlock_warning{kind="access_differs"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} admits different clients than the other servers"
+          description: "A failover can let a removed team back in, or cost a team its locks. Use the same access file on all servers."
       - alert: TicketlockReloadFailed
         expr: max by (job, instance) (ticketlock_warning{kind="reload_failed"}) == 1
         for: 2m

@@ -318,6 +318,7 @@ impl<D: JournalDriver> Active<D> {
         let active_time = self.active_time();
         self.live.start_entry(id.number, unix_seconds, active_time);
         self.changes.clear();
+        let access_version = self.live.access.value.version;
 
         let has_heartbeat = requests
             .iter()
@@ -358,6 +359,9 @@ impl<D: JournalDriver> Active<D> {
             return Err(stop);
         }
         self.update_capacity(bytes, took);
+        if self.live.access.value.version != access_version {
+            self.writer.settings.publish_access(&self.live.access.value);
+        }
 
         // Order: count before replying, so that no client is counted twice.
         let commits = replies.iter().filter(|reply| matches!(reply, PendingReply::Commit(_)));
@@ -524,6 +528,15 @@ impl<D: JournalDriver> Active<D> {
                 let acquired = AcquiredShard { epoch: *epoch, records };
                 self.needs_sync = true;
                 replies.push(PendingReply::Acquire(reply, acquired));
+            }
+            WriterRequest::SetAccess(access, callback) => {
+                if access.version != self.live.access.value.version + 1 {
+                    return callback.report(Err(StoreError::Fenced));
+                }
+                self.live.access.value = access;
+                self.live.access.write(number, &mut self.changes);
+                self.needs_sync = true;
+                replies.push(PendingReply::Commit(callback));
             }
             WriterRequest::EndDoubt => {
                 self.writer.driver.end_doubt();

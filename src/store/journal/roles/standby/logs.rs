@@ -5,9 +5,14 @@ use ticketlock_input::without_secrets;
 
 use crate::store::journal::driver::DriverError;
 use crate::store::journal::status::StandbyStatus;
+use crate::store::settings::StoredSettings;
+use crate::sync::Ordering;
 
 /// Bound: the number of distinct errors logged during one outage.
 const LOGGED_CAUSES_MAX: usize = 16;
+/// How many comparisons in a row must find different digests. After a stored change, one server updates its digest up
+/// to a second before the other.
+const MISMATCHES_MIN: u32 = 8;
 
 /// Reports the failures of a standby's attempts to access the journal.
 #[derive(Default)]
@@ -45,24 +50,27 @@ impl OutageLog {
     }
 }
 
-/// Warns if a standby's access file differs from the active server's.
+/// Warns if a standby's tokens and rules differ from the active server's.
 #[derive(Default)]
 pub(super) struct AccessComparison {
-    differs: bool,
+    /// How many of the latest comparisons have found different digests.
+    mismatches: u32,
 }
 
 impl AccessComparison {
     /// Compares the digests and logs the result if it changed. Does nothing if either digest is unknown.
-    pub(super) fn update(&mut self, own_digest: Option<u64>, active_digest: Option<u64>, active_address: &str) {
+    pub(super) fn update(&mut self, settings: &StoredSettings, active_digest: Option<u64>, active_address: &str) {
+        let own_digest = *settings.access_digest.lock();
         let (Some(own_digest), Some(active_digest)) = (own_digest, active_digest) else {
             return;
         };
         let differs = own_digest != active_digest;
-        if differs == self.differs {
+        self.mismatches = if differs { self.mismatches.saturating_add(1) } else { 0 };
+        let is_settled = !differs || self.mismatches >= MISMATCHES_MIN;
+        if !is_settled || settings.access_differs.swap(differs, Ordering::Relaxed) == differs {
             return;
         }
 
-        self.differs = differs;
         let active = without_secrets(active_address);
         if differs {
             tracing::warn!(

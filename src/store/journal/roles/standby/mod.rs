@@ -208,7 +208,9 @@ impl<D: JournalDriver> Standby<D> {
                 self.writer.inbox.finish(request.bytes());
                 match request {
                     WriterRequest::Acquire { .. } => self.acquires.push(request),
-                    WriterRequest::Commit { callback, .. } => callback.report(Err(StoreError::NotActive)),
+                    WriterRequest::Commit { callback, .. } | WriterRequest::SetAccess(_, callback) => {
+                        callback.report(Err(StoreError::NotActive));
+                    }
                     WriterRequest::EndPause { reply, .. } => drop(reply.send(Err(StoreError::NotActive))),
                     WriterRequest::Backup(_)
                     | WriterRequest::History(..)

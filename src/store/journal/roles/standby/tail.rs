@@ -16,6 +16,7 @@ use crate::store::journal::replay::{CaughtUp, Replay, compare_with_cold_load};
 use crate::store::journal::rollback::LostCopy;
 use crate::store::journal::status::WriterStatus;
 use crate::store::journal::writer::Writer;
+use crate::store::settings::StoredSettings;
 use crate::sync::{Ordering, watch};
 use crate::system::clock::Clock;
 
@@ -42,6 +43,7 @@ impl PolledHeaders {
 pub(super) struct Tail<D> {
     driver: Arc<D>,
     status: Arc<WriterStatus>,
+    settings: Arc<StoredSettings>,
     clock: Clock,
     polled: watch::Receiver<Option<EntryHeader>>,
     replay: Replay,
@@ -60,6 +62,7 @@ impl<D: JournalDriver> Tail<D> {
         let tail = Self {
             driver: Arc::clone(&writer.driver),
             status: Arc::clone(&writer.status),
+            settings: Arc::clone(&writer.settings),
             clock: writer.clock,
             polled,
             replay: Replay::new(writer.options.has_thread),
@@ -84,6 +87,9 @@ impl<D: JournalDriver> Tail<D> {
             if result.is_ok() {
                 self.failures = 0;
                 self.report_ready_until(started.after(READY_TIME));
+                if let Some((live, _)) = self.replay.copy().await {
+                    self.settings.publish_access(&live.access.value);
+                }
             } else {
                 let delay = RETRY_DELAY_MIN.saturating_mul(2u32.saturating_pow(self.failures));
                 self.failures = self.failures.saturating_add(1);

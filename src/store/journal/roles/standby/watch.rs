@@ -146,8 +146,9 @@ impl<D: JournalDriver> Standby<D> {
 
     /// Clears the warnings that a running writer disproves, and logs which server that is.
     fn on_new_entry(&mut self, watch: &mut Watch, newest: &EntryHeader, active_digest: Option<u64>) {
-        let own_digest = *self.writer.settings.access_digest.lock();
-        watch.access.update(own_digest, active_digest, &newest.address);
+        watch
+            .access
+            .update(&self.writer.settings, active_digest, &newest.address);
         self.writer.status.set_full_reason(None);
         self.writer.driver.maintenance().clear_for_standby();
 
