@@ -1,6 +1,6 @@
 //! Adds and removes entries in the text of an access file. The server's own parser checks each change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use toml::Value;
@@ -180,6 +180,21 @@ impl AccessText {
             own: describe_rules(self.rules_naming(identity), is_surplus),
             of_everybody: describe_rules(self.rules_naming(EVERYBODY), is_surplus),
         }
+    }
+
+    /// Returns each other identity that has a rule for some of the keys with `prefix`, with that rule's prefix. Ignores
+    /// the empty prefix on both sides, which is meant to cover everybody's keys.
+    #[must_use]
+    pub fn overlaps(&self, identity: &str, prefix: &str) -> BTreeSet<(&str, &str)> {
+        let mut found = BTreeSet::new();
+        for rule in &self.parsed.rules {
+            let is_other = rule.identity != identity && rule.identity != EVERYBODY;
+            let covers_all = prefix.is_empty() || rule.prefix.is_empty();
+            if is_other && !covers_all && (prefix.starts_with(&rule.prefix) || rule.prefix.starts_with(prefix)) {
+                found.insert((rule.identity.as_str(), rule.prefix.as_str()));
+            }
+        }
+        found
     }
 
     /// Adds the hash of an access token. Returns its end, in seconds since 1970.

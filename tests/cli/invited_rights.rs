@@ -121,3 +121,22 @@ fn rights_that_outlast_their_invitation_are_reported() {
             .contains("warning")
     );
 }
+
+#[test]
+fn identities_with_overlapping_prefixes_are_named() {
+    let site = Site::new("localhost");
+    site.invite("payments --prefix payments/");
+    site.invite("payroll --prefix payroll/ --prefix hr/");
+    for separate in ["ann --operator", "search --prefix search/ --prefix search/a/"] {
+        let printed = site.run(&format!("invite {separate}"), 0);
+        assert!(!printed.contains("overlaps"), "{printed}");
+    }
+
+    let wider = site.run("invite ads --prefix pay", 0);
+    assert_has(
+        &wider,
+        &["shares keys with \"payments\" (\"payments/\"), \"payroll\" (\"payroll/\")\n"],
+    );
+    let narrower = site.run("invite hiring --prefix hr/offers/", 0);
+    assert_has(&narrower, &["shares keys with \"payroll\" (\"hr/\")\n"]);
+}

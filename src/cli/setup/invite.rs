@@ -24,7 +24,9 @@ use crate::cli::args::connection::is_forbidden;
 use crate::cli::args::setup::InviteArgs;
 use crate::cli::args::{Command, ServeArgs};
 use crate::cli::invitation::Invitation;
-use crate::cli::output::{counted, header, print_line, print_message, printable, shell_word, table, time_text};
+use crate::cli::output::{
+    counted, header, print_line, print_message, printable, quoted_name, shell_word, table, time_text,
+};
 use crate::cli::settings::{FILE_VARIABLE, Settings, list_problems};
 
 const NO_SERVER: &str =
@@ -279,6 +281,10 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
         notes.push(way_back(identity, args));
     }
 
+    for prefix in &prefixes {
+        notes.extend(warn_of_overlaps(access, identity, prefix));
+    }
+
     invitation.rights = access.rights(identity);
     if invitation.rights.is_empty() {
         return Err(
@@ -337,6 +343,20 @@ fn warn_of_longer_tokens(tokens: &[ListedToken], end: Option<u64>) -> Option<Str
         "warning: the identity keeps these permissions after the --expires date, because its other invitations are \
          valid for longer: {}",
         ids.join(", ")
+    ))
+}
+
+/// Names the other identities that can use keys with this prefix, because `pay` also matches `payments/`.
+fn warn_of_overlaps(access: &AccessText, identity: &str, prefix: &str) -> Option<String> {
+    let overlaps = access.overlaps(identity, prefix).into_iter();
+    let others = Vec::from_iter(overlaps.map(|(other, prefix)| format!("{other:?} ({})", quoted_name(prefix))));
+    if others.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the prefix {} overlaps those of other identities, so {identity:?} shares keys with {}",
+        quoted_name(prefix),
+        others.join(", ")
     ))
 }
 
