@@ -92,7 +92,7 @@ limits! {
     locks_per_connection_max: u32 = 10_000;
     /// Maximum number of waiting requests per connection or session.
     waiters_per_connection_max: u32 = 10_000;
-    /// Maximum number of held locks and waiting requests per client address.
+    /// Maximum number of held locks and waiting requests per identity and client address.
     tickets_per_address_max: usize = 100_000;
     /// Maximum bytes buffered per client address, for unread responses and partially received requests.
     unread_bytes_per_address_max: usize = 64 * 1024 * 1024;

@@ -69,7 +69,7 @@ reasons! {
     RequestIdRequired, "REQUEST_ID_REQUIRED", FailedPrecondition, "The lock has multiple claims, so the unlock must specify a request ID.";
     QueueFull, "QUEUE_FULL", ResourceExhausted, "Too many requests are waiting for the key.";
     TooManyClaims, "TOO_MANY_CLAIMS", ResourceExhausted, "The lock has too many claims.";
-    TooManyLocks, "TOO_MANY_LOCKS", ResourceExhausted, "The connection holds too many locks, or clients at the same address have too many locks and waiters.";
+    TooManyLocks, "TOO_MANY_LOCKS", ResourceExhausted, "The connection holds too many locks, or clients with the same identity and address have too many locks and waiters.";
     TooManyWaiters, "TOO_MANY_WAITERS", ResourceExhausted, "The connection has too many waiting requests.";
     TooManyStreams, "TOO_MANY_STREAMS", ResourceExhausted, "The connection has too many long-lived streams.";
     MessageTooLarge, "MESSAGE_TOO_LARGE", ResourceExhausted, "The request message is too large.";

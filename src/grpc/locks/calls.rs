@@ -128,7 +128,7 @@ pub(in crate::grpc) fn admit_lock(
         Arc::make_mut(enclosing).keys.retain(may_hold);
     }
     let trust_owners = service.config().trust_owners || caller.has_identity();
-    connection.identify(request, trust_owners)?;
+    connection.identify(request, caller.identity(), trust_owners)?;
     Ok(())
 }
 

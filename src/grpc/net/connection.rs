@@ -4,6 +4,7 @@
 //! lock ends at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module
 //! wraps the I/O of each connection, and a stream that is dropped calls [`Connection::detach_cause`].
 
+use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -51,12 +52,35 @@ pub struct Connections {
 }
 
 /// The resources used by all clients at one IP address. Connections and tickets are counted by reference counts: each
-/// connection holds an `Arc` of this struct, and each ticket a clone of `tickets`.
+/// connection holds an `Arc` of this struct, and each ticket a clone of its client's ticket counter.
 #[derive(Default)]
 struct ClientUsage {
-    tickets: Arc<()>,
+    /// The counter for clients without an access token.
+    anonymous_tickets: Arc<()>,
+    /// The counter of each identity, so that teams behind one NAT address cannot use up each other's limit.
+    tickets_by_identity: Mutex<HashMap<String, Arc<()>>>,
     unread_responses: Arc<AtomicUsize>,
     incomplete_requests: Arc<AtomicUsize>,
+}
+
+impl ClientUsage {
+    fn ticket_counter(&self, identity: Option<&str>) -> Arc<()> {
+        let Some(identity) = identity else {
+            return Arc::clone(&self.anonymous_tickets);
+        };
+        let mut counters = self.tickets_by_identity.lock();
+        match counters.get(identity) {
+            Some(counter) => Arc::clone(counter),
+            None => Arc::clone(counters.entry(identity.to_owned()).or_default()),
+        }
+    }
+
+    /// Forgets the identities without tickets. Returns true if any client still has one.
+    fn forget_idle_identities(&self) -> bool {
+        let mut counters = self.tickets_by_identity.lock();
+        counters.retain(|_, counter| Arc::strong_count(counter) > 1);
+        !counters.is_empty() || Arc::strong_count(&self.anonymous_tickets) > 1
+    }
 }
 
 /// The connection limit that a new connection exceeds.
@@ -215,8 +239,11 @@ impl Connections {
                 }
             }
             // Forgets the addresses that have neither connections nor tickets.
-            self.clients
-                .retain(|_, usage| Arc::strong_count(usage) > 1 || Arc::strong_count(&usage.tickets) > 1);
+            self.clients.retain(|_, usage| {
+                let is_connected = Arc::strong_count(usage) > 1;
+                let has_tickets = usage.forget_idle_identities();
+                is_connected || has_tickets
+            });
         }
     }
 
@@ -312,7 +339,12 @@ impl Connection {
     /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so
     /// only clients on this machine may join its lock and receive its token, unless `trust_owners` is set.
     #[inline]
-    pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), ApiError> {
+    pub fn identify(
+        &self,
+        request: &mut LockRequest,
+        identity: Option<&str>,
+        trust_owners: bool,
+    ) -> Result<(), ApiError> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
             let problem = "REENTER is only allowed for clients on the server's host because a remote client could \
                            impersonate the holder; start the server with --trust-owners to allow REENTER for all \
@@ -320,7 +352,7 @@ impl Connection {
             return Err(ApiError::field(ErrorReason::PermissionDenied, "same_owner", problem));
         }
         Arc::make_mut(&mut request.spec).client = Some(Arc::clone(&self.address));
-        request.client_tickets = Some(Arc::clone(&self.usage.tickets));
+        request.client_tickets = Some(self.usage.ticket_counter(identity));
         Ok(())
     }
 
