@@ -493,6 +493,39 @@ tests:
           - {labels: '{instance="twice"}', value: 1}
       - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
         eval_time: 48m
+  - name: failed jobs and lost locks alert once, with the prefix of the team that has them
+    interval: 1m
+    input_series:
+      - series: 'ticketlock_prefix_failed_runs_total{job="ticketlock", instance="a", prefix="ads/"}'
+        values: "0x9 1x20"
+      - series: 'ticketlock_prefix_failed_runs_total{job="ticketlock", instance="a", prefix="other"}'
+        values: "0x30"
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="a", outcome="failure"}'
+        values: "0x9 1x20"
+      # This team's first job fails before its series are scraped.
+      - series: 'ticketlock_prefix_failed_runs_total{job="ticketlock", instance="a", prefix="new/"}'
+        values: "_x10 1x20"
+      - series: 'ticketlock_prefix_last_failed_run_timestamp_seconds{job="ticketlock", instance="a", prefix="new/"}'
+        values: "_x10 590x20"
+      - series: 'ticketlock_prefix_losses_total{job="ticketlock", instance="a", prefix="ml/", reason="expired"}'
+        values: "0+50x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", instance="a", prefix="ml/"}'
+        values: "0+100x30"
+      - series: 'ticketlock_prefix_losses_total{job="ticketlock", instance="a", prefix="ads/", reason="expired"}'
+        values: "0+1x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", instance="a", prefix="ads/"}'
+        values: "0+100x30"
+      - series: 'ticketlock_losses_total{job="ticketlock", instance="a", reason="expired"}'
+        values: "0+51x30"
+      - series: 'ticketlock_acquisitions_total{job="ticketlock", instance="a", mode="exclusive", outcome="granted"}'
+        values: "0+200x30"
+    promql_expr_test:
+      - expr: count by (alertname, prefix) (ALERTS{alertname=~"TicketlockJobFailed|TicketlockLosses", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="TicketlockJobFailed", prefix="ads/"}', value: 1}
+          - {labels: '{alertname="TicketlockJobFailed", prefix="new/"}', value: 1}
+          - {labels: '{alertname="TicketlockLosses", prefix="ml/"}', value: 1}
   - name: an overdue job fires one alert, also through a take-over, until it succeeds or is removed
     interval: 1m
     input_series:

@@ -162,6 +162,11 @@ impl Access {
         self.current().digest
     }
 
+    /// Returns the prefix of each rule: first those of the file, then the stored ones from oldest to newest.
+    pub(crate) fn rule_prefixes(&self) -> Vec<String> {
+        self.current().rules.iter().map(|rule| rule.prefix.clone()).collect()
+    }
+
     /// Returns the identities whose last access token expires soon, earliest first.
     pub(crate) fn expiring_tokens(&self) -> BTreeSet<TokenExpiry> {
         let now = unix_seconds();

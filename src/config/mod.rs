@@ -4,7 +4,7 @@
 //! fields.
 
 pub mod limits;
-
+pub(crate) mod permanent_prefixes;
 pub mod toml_text;
 pub mod values;
 
@@ -16,6 +16,7 @@ use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
 
 use limits::Limits;
+use permanent_prefixes::PermanentPrefixes;
 
 /// The settings of one server.
 #[derive(Clone, Debug)]
@@ -58,13 +59,16 @@ pub struct ServerConfig {
     pub page_url: Option<String>,
     /// This process's hostname and port, which tell it apart from the other servers of a shared store. Default: empty.
     pub host: String,
-    /// The prefixes of keys that get their own metrics of grants, waits and holds. Default: none.
+    /// The prefixes of keys that get their own metrics of grants, waits and holds, when the server starts. Default:
+    /// none.
     pub monitored_prefixes: Vec<String>,
+    /// Also monitors the prefixes of the access rules. Default `false`.
+    pub monitor_access_prefixes: bool,
     /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
     pub runs: RunLimits,
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
     /// leaders. Default: none.
-    pub permanent_prefixes: Vec<String>,
+    pub permanent_prefixes: PermanentPrefixes,
     /// Holds and waits that last longer are logged when they end. Default: 1 s.
     pub log_slower_than: Duration,
     /// The keys of the jobs that have to succeed regularly, when the server starts. They are overdue after 25 hours
@@ -127,8 +131,9 @@ impl Default for ServerConfig {
             page_url: None,
             host: String::new(),
             monitored_prefixes: Vec::new(),
+            monitor_access_prefixes: false,
             runs: RunLimits::default(),
-            permanent_prefixes: Vec::new(),
+            permanent_prefixes: PermanentPrefixes::default(),
             log_slower_than: Duration::from_secs(1),
             monitored_jobs: Vec::new(),
             overdue_after: BTreeMap::new(),
@@ -139,9 +144,11 @@ impl Default for ServerConfig {
 impl ServerConfig {
     /// The label that the metrics by prefix give to all keys outside of `monitored_prefixes`.
     pub const OTHER_PREFIX: &str = "other";
+    /// Bound: each monitored prefix adds about 100 series to the metrics.
+    pub const MONITORED_PREFIXES_MAX: usize = 100;
 
     pub(crate) fn is_permanent(&self, key: &str) -> bool {
-        self.permanent_prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.permanent_prefixes.matches(key)
     }
 
     /// How long a stream may be idle before it gets a keepalive message. `Lock` doubles this for clients that may not

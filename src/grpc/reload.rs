@@ -8,10 +8,12 @@ use crate::access::Access;
 use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::service::Service;
+use crate::telemetry::Telemetry;
 
 /// Changes the settings of a server while it runs.
 pub struct Reloader {
     pub(super) service: Service,
+    pub(super) telemetry: Arc<Telemetry>,
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) access: Option<Arc<Access>>,
 }
@@ -47,8 +49,16 @@ impl Reloader {
         self.service.set_reload_problem("configuration", problem);
     }
 
-    /// Applies [`ServerConfig::monitored_jobs`] and [`ServerConfig::overdue_after`], and ignores the other settings.
-    pub fn set_monitored_jobs(&self, config: &ServerConfig) {
+    /// Applies the monitored jobs and the monitored and permanent prefixes, and ignores the other settings.
+    pub fn set_monitoring(&self, config: &ServerConfig) {
         self.service.set_monitored_jobs(config);
+        self.service
+            .config()
+            .permanent_prefixes
+            .replace(&config.permanent_prefixes);
+        if let Some(access) = &self.access {
+            self.telemetry.follow_access(access);
+        }
+        self.telemetry.configure_prefixes(config);
     }
 }

@@ -102,10 +102,13 @@ impl Server {
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, &config);
         if let Some(access) = access.clone() {
-            store
-                .info()
-                .settings
-                .follow_access(move |stored| access.set_stored(stored));
+            // Order: the prefixes must be known before a takeover recovers the failed runs.
+            let telemetry = Arc::clone(&telemetry);
+            telemetry.follow_access(&access);
+            store.info().settings.follow_access(move |stored| {
+                access.set_stored(stored);
+                telemetry.follow_access(&access);
+            });
         }
         let observer = Arc::clone(&telemetry);
         let started = Service::start(store, Arc::new(config), clock, ids, observer).await;
@@ -150,6 +153,7 @@ impl Server {
     pub fn reloader(&self) -> Reloader {
         Reloader {
             service: self.service.clone(),
+            telemetry: Arc::clone(&self.telemetry),
             tls: self.tls.clone(),
             access: self.access.clone(),
         }
@@ -429,8 +433,9 @@ impl Server {
             let Some(access) = &self.access else {
                 return store.info().settings.set_access_digest(digest::UNRESTRICTED);
             };
-            // Poll the digest, because either a file change or a reload signal can replace the rules.
+            // Poll, because either a file change or a reload signal can replace the rules.
             loop {
+                self.telemetry.follow_access(access);
                 // The rules of a standby are incomplete until it has read the store.
                 if store.info().settings.access().is_some() {
                     store.info().settings.set_access_digest(access.digest());

@@ -63,6 +63,12 @@ impl Histograms {
         }
     }
 
+    /// Deletes the series of `metric` whose handles were all dropped.
+    pub(super) fn remove_unused(&self, metric: &Metric) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|series| series.metric.name != metric.name || Arc::strong_count(&series.buckets) > 1);
+    }
+
     pub(super) fn total(&self, metric: &Metric) -> Total {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut total = Total::default();

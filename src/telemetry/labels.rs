@@ -149,6 +149,9 @@ pub(super) const UNLOCK_LABELS: [&str; 5] = [
     "lock_by_other",
 ];
 
+/// The reasons for which a lock is lost.
+pub(super) const LOSS_LABELS: [&str; 5] = ["expired", "disconnected", "revoked", "max_hold", "not_acked"];
+
 pub(super) fn mode_label(mode: Mode) -> &'static str {
     match mode {
         Mode::Exclusive => "exclusive",

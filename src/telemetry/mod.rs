@@ -27,7 +27,9 @@ use ticketlock_core::output::Refused;
 use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
 
+use crate::access::Access;
 use crate::config::ServerConfig;
+use crate::service::census::Census;
 use crate::service::warnings::WarningKind;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason};
@@ -176,6 +178,16 @@ impl Telemetry {
             shard_outage: ShardOutage::default(),
             recorder,
         })
+    }
+
+    /// Applies the settings that select the monitored prefixes.
+    pub(crate) fn configure_prefixes(&self, config: &ServerConfig) {
+        self.prefixes.configure(&self.recorder, config);
+    }
+
+    /// Monitors the prefixes of the current access rules, if that is enabled. Call this after they may have changed.
+    pub(crate) fn follow_access(&self, access: &Access) {
+        self.prefixes.follow_access(&self.recorder, access);
     }
 
     /// Returns the current time, as the start for [`record_request`](Self::record_request) and
@@ -356,8 +368,13 @@ impl Telemetry {
     /// Returns all metrics in the text format of Prometheus.
     #[must_use]
     pub fn render(&self, service: &Service) -> String {
-        self.update_gauges(service);
-        self.recorder.render() + &self.render_descriptions(service)
+        let of_prefixes = Recorder::new(self.is_enabled);
+        let census = self.prefixes.report(service, &of_prefixes);
+        self.recorder.remove_unused_histograms(&names::PREFIX_WAIT);
+        self.recorder.remove_unused_histograms(&names::PREFIX_HOLD);
+
+        self.update_gauges(service, &census);
+        self.recorder.render() + &of_prefixes.render() + &self.render_descriptions(service)
     }
 
     /// Renders the series whose label values can change at runtime. Each call uses a new recorder, because a recorder
@@ -430,7 +447,7 @@ impl Telemetry {
     }
 
     /// Updates the gauges that depend on the current state of the service.
-    fn update_gauges(&self, service: &Service) {
+    fn update_gauges(&self, service: &Service, census: &Census) {
         self.record_instant_commits();
         for (mode, series) in self.modes() {
             let counter = self.recorder.counter(&names::ACQUISITIONS, &[mode, "granted"]);
@@ -464,7 +481,6 @@ impl Telemetry {
             .gauge(&names::ACTIVE, &[])
             .set(if is_active { 1.0 } else { 0.0 });
 
-        let census = self.prefixes.update_gauges(service);
         self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(census.oldest_hold);
         self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(census.oldest_wait);
         self.recorder

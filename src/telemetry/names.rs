@@ -82,10 +82,18 @@ metrics! {
         "Age of the oldest queued request, or 0 if there is none. Excludes frozen keys and keys under \
          permanent-prefixes.";
     PREFIX_GRANTS = Counter, "ticketlock_prefix_grants_total", ["prefix"],
-        "Locks granted for each prefix in monitored-prefixes. All remaining keys are reported as `other`.";
+        "Locks granted for each monitored prefix. All remaining keys are reported as `other`.";
     PREFIX_REFUSALS = Counter, "ticketlock_prefix_refusals_total", ["prefix", "reason"],
         "Lock requests that were never granted, by prefix and reason: wait_timeout, cancelled, disconnected, \
          would_wait, revoked, deadlock, frozen, permanent. Excludes errors and skipped jobs.";
+    PREFIX_LOSSES = Counter, "ticketlock_prefix_losses_total", ["prefix", "reason"],
+        "Locks that were lost instead of unlocked, by prefix and reason: expired, disconnected, revoked, max_hold, \
+         not_acked.";
+    PREFIX_FAILED_RUNS = Counter, "ticketlock_prefix_failed_runs_total", ["prefix"],
+        "Recorded job runs that failed or lost their lock, by prefix. Excludes keys under permanent-prefixes.";
+    PREFIX_LAST_FAILED_RUN = Gauge, "ticketlock_prefix_last_failed_run_timestamp_seconds", ["prefix"],
+        "Unix time of the latest recorded job run that failed or lost its lock, by prefix, or 0 if there is none. \
+         Includes runs from before a restart. Excludes keys under permanent-prefixes.";
     PREFIX_WAIT = Histogram(SLOW_SECONDS), "ticketlock_prefix_wait_seconds", ["prefix"],
         "Time that requests spent in the queue before being granted, by prefix. Excludes immediate grants.";
     PREFIX_HOLD = Histogram(SLOW_SECONDS), "ticketlock_prefix_hold_seconds", ["prefix"],

@@ -60,6 +60,9 @@ impl Observer for Telemetry {
             OutcomeStatus::Unspecified | OutcomeStatus::Lost => "unspecified",
         };
         self.recorder.counter(&names::RUNS, &[outcome]).increment(1);
+        if run.is_failure() {
+            self.prefixes.current().series_of(&run.spec.key).count_failed_run();
+        }
 
         let message = match outcome {
             "failure" => "job failed",
@@ -81,6 +84,13 @@ impl Observer for Telemetry {
                 "{message}"
             );
         }
+    }
+
+    fn failure_recorded(&self, run: &Run) {
+        self.prefixes
+            .current()
+            .series_of(&run.spec.key)
+            .note_failure_at(run.unix_seconds);
     }
 
     fn committed(&self, _shard: u32, took: Duration, changes: usize) {
@@ -237,12 +247,13 @@ impl Telemetry {
 
     fn count_key_event(&self, shard: u32, key_event: &KeyEvent, arrived: Time) {
         let series = self.mode_series(key_event.spec.mode);
-        let prefix = self.prefixes.series_of(&key_event.spec.key);
+        let prefixes = self.prefixes.current();
+        let prefix = prefixes.series_of(&key_event.spec.key);
         match &key_event.kind {
             KeyEventKind::Queued => {}
             KeyEventKind::Granted { waited, handoff } => {
                 series.granted.fetch_add(1, Ordering::Relaxed);
-                prefix.grants.increment(1);
+                prefix.count_grant();
                 if let Some(waited) = waited {
                     series.wait.record(*waited);
                     series.contended.increment(1);
@@ -261,6 +272,7 @@ impl Telemetry {
             KeyEventKind::Lost { reason, held } => {
                 series.hold.record(*held);
                 prefix.hold.record(*held);
+                prefix.count_loss(lost_label(reason));
                 self.recorder
                     .counter(&names::LOSSES, &[lost_label(reason)])
                     .increment(1);

@@ -4,6 +4,7 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, R
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::histograms::{Histograms, Total};
+use super::labels::LOSS_LABELS;
 use super::names::{self, Metric, MetricKind};
 use crate::status::ErrorReason;
 
@@ -50,7 +51,7 @@ impl Recorder {
             }
         }
 
-        for reason in ["expired", "disconnected", "revoked", "max_hold", "not_acked"] {
+        for reason in LOSS_LABELS {
             self.counter(&names::LOSSES, &[reason]).increment(0);
         }
         for outcome in ["renewed", "not_held", "invalid_ttl"] {
@@ -99,6 +100,13 @@ impl Recorder {
         match (&self.0, metric.kind) {
             (Some((_, histograms)), MetricKind::Histogram(bounds)) => histograms.series(metric, bounds, labels),
             _ => Histogram::noop(),
+        }
+    }
+
+    /// Stops reporting the series of a histogram whose handles were all dropped.
+    pub(super) fn remove_unused_histograms(&self, metric: &Metric) {
+        if let Some((_, histograms)) = &self.0 {
+            histograms.remove_unused(metric);
         }
     }
 

@@ -12,6 +12,7 @@ use tracing::info;
 use super::labels::refused_label;
 use super::observer::millis;
 use crate::config::ServerConfig;
+use crate::config::permanent_prefixes::PermanentPrefixes;
 use crate::service::Clock;
 use crate::sync::Mutex;
 
@@ -20,7 +21,7 @@ const LINES_PER_SECOND: u32 = 10;
 
 pub(super) struct SlowLog {
     threshold: Duration,
-    permanent_prefixes: Vec<String>,
+    permanent_prefixes: PermanentPrefixes,
     clock: Clock,
     /// Holds have their own limit, so that the waiters behind a slow holder cannot crowd out its line.
     holds: Mutex<RateLimit>,
@@ -104,8 +105,7 @@ impl SlowLog {
     /// Returns the number of lines omitted since the previous one, or `None` if this event must not be logged. Jobs,
     /// manual holds and permanent keys are expected to take long.
     fn admit(&self, event: &KeyEvent, limit: &Mutex<RateLimit>) -> Option<u64> {
-        let is_permanent = |prefix: &String| event.spec.key.starts_with(prefix);
-        if event.is_job || event.spec.is_manual || self.permanent_prefixes.iter().any(is_permanent) {
+        if event.is_job || event.spec.is_manual || self.permanent_prefixes.matches(&event.spec.key) {
             return None;
         }
         limit.lock().admit(self.clock.now())

@@ -29,11 +29,16 @@ pub fn start(options: &[&str]) -> ServerProcess {
     ServerProcess::spawn(command.args(options))
 }
 
-pub fn metric(server: &ServerProcess, series: &str) -> f64 {
+pub fn metrics_page(server: &ServerProcess) -> String {
     let address = server.announcement.split_once("http=").expect("an address").1;
     let (mut stream, mut page) = (TcpStream::connect(address).expect("connects"), String::new());
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("sent");
     stream.read_to_string(&mut page).expect("read");
+    page
+}
+
+pub fn metric(server: &ServerProcess, series: &str) -> f64 {
+    let page = metrics_page(server);
     let value = page
         .lines()
         .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));

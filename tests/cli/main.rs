@@ -41,6 +41,7 @@ mod running;
 mod self_signed;
 mod setup;
 mod store;
+mod teams;
 mod texts;
 mod unlock;
 mod usage_errors;

@@ -167,6 +167,11 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_MONITORED_PREFIXES", value_name = "PREFIX")]
     #[arg(value_delimiter = ',', value_parser = parse_prefix)]
     pub monitored_prefixes: Vec<String>,
+    /// Also monitor the prefixes in the access rules, so that each invited team gets its own metrics. The
+    /// unauthenticated monitoring port then reveals these prefixes.
+    #[arg(long, env = "TICKETLOCK_MONITOR_ACCESS_PREFIXES", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+    pub monitor_access_prefixes: bool,
     /// Comma-separated prefixes of keys that are expected to be held indefinitely, as in leader election. They are
     /// excluded from the alerts for long holds, long waits, and failed or stopped jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]

@@ -47,8 +47,6 @@ const STORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RESERVED_FILES: u32 = 128;
 /// The listen backlog, which must hold all clients that reconnect after a restart. The kernel caps it at `somaxconn`.
 const BACKLOG: i32 = 65_535;
-/// Bound: each monitored prefix adds about 90 series to the metrics.
-const MONITORED_PREFIXES_MAX: usize = 100;
 
 /// The socket addresses of one `HOST:PORT`, in the resolver's order and without duplicates.
 type HostAddresses = Vec<SocketAddr>;
@@ -247,7 +245,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, logins: Option<&Logins>
         };
         let (config, _) = check(&args, &settings).await?;
         reloader.reload(limits(&args))?;
-        reloader.set_monitored_jobs(&config);
+        reloader.set_monitoring(&config);
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
@@ -283,13 +281,16 @@ async fn reload(earlier: &Settings, reloader: &Reloader, logins: Option<&Logins>
     }
 }
 
-/// Returns true if a running server can change the option with this name: the log filter, the monitored jobs, and most
-/// limits.
+/// Returns true if a running server can change the option with this name: the log filter, the monitored jobs and
+/// prefixes, and most limits.
 fn is_reloadable(option: &str) -> bool {
     let name = option.replace('-', "_");
     let is_limit = Limits::default().get(&name).is_some();
-    matches!(name.as_str(), "log" | "monitored_jobs" | "overdue_after")
-        || (is_limit && !Limits::FIXED.contains(&name.as_str()))
+    let is_monitoring = matches!(
+        name.as_str(),
+        "monitored_jobs" | "overdue_after" | "monitored_prefixes" | "monitor_access_prefixes" | "permanent_prefixes"
+    );
+    name == "log" || is_monitoring || (is_limit && !Limits::FIXED.contains(&name.as_str()))
 }
 
 /// Validates the settings and the files that they name. Returns the server configuration and the resolved `--listen`
@@ -328,7 +329,8 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         keepalive_timeout: args.keepalive_timeout,
         name: args.name.clone().unwrap_or_default(),
         monitored_prefixes: args.monitored_prefixes.clone(),
-        permanent_prefixes: args.permanent_prefixes.clone(),
+        monitor_access_prefixes: args.monitor_access_prefixes,
+        permanent_prefixes: args.permanent_prefixes.clone().into(),
         log_slower_than: args.log_slower_than,
         monitored_jobs: args.monitored_jobs.clone(),
         overdue_after: args.overdue_after.iter().cloned().collect(),
@@ -364,9 +366,10 @@ fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) 
 }
 
 fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
-    if prefixes.len() > MONITORED_PREFIXES_MAX {
+    let limit = ServerConfig::MONITORED_PREFIXES_MAX;
+    if prefixes.len() > limit {
         problems.push(format!(
-            "--monitored-prefixes: the list has {} prefixes, but the limit is {MONITORED_PREFIXES_MAX}. Use shorter \
+            "--monitored-prefixes: the list has {} prefixes, but the limit is {limit}. Use shorter \
              prefixes, such as one for each team",
             prefixes.len()
         ));

@@ -178,10 +178,15 @@ impl Context {
         } else {
             return;
         };
-        if !self.config.is_permanent(&run.spec.key) {
-            let mut last = last.lock();
-            *last = run.unix_seconds.max(*last);
+        if self.config.is_permanent(&run.spec.key) {
+            return;
         }
+
+        if run.is_failure() {
+            self.observer.failure_recorded(run);
+        }
+        let mut last = last.lock();
+        *last = run.unix_seconds.max(*last);
     }
 
     /// Reads a key from its shard's state machine, with at most `waiters_limit` waiters.

@@ -32,6 +32,11 @@ pub trait Observer: Send + Sync + 'static {
         let _ = run;
     }
 
+    /// Called for each new or recovered run that failed or lost its lock, except for keys under `permanent-prefixes`.
+    fn failure_recorded(&self, run: &Run) {
+        let _ = run;
+    }
+
     /// Called after a successful commit. `took` is zero if the store reported the result immediately.
     fn committed(&self, shard: u32, took: Duration, changes: usize) {
         let _ = (shard, took, changes);

@@ -290,26 +290,36 @@ groups:
           description: >-
             Each failover interrupts service for about 2 s. Check for slow database storage, CPU starvation or network problems. With
             PostgreSQL or etcd, the active server steps down when no commit completes for 2 s.
+      # The `prefix` label routes this alert and the next to a team. Their second halves cover servers that lack the per-prefix series.
       - alert: TicketlockLosses
         expr: >-
-          sum by (job, instance) (rate(ticketlock_losses_total{reason=~"expired|not_acked|max_hold"}[5m]))
-          > 0.05 * sum by (job, instance) (rate(ticketlock_acquisitions_total{outcome="granted"}[5m]))
+          sum by (job, instance, prefix) (rate(ticketlock_prefix_losses_total{reason=~"expired|not_acked|max_hold"}[5m]))
+          > 0.05 * sum by (job, instance, prefix) (rate(ticketlock_prefix_grants_total[5m]))
+          or (
+            sum by (job, instance) (rate(ticketlock_losses_total{reason=~"expired|not_acked|max_hold"}[5m]))
+            > 0.05 * sum by (job, instance) (rate(ticketlock_acquisitions_total{outcome="granted"}[5m]))
+            unless on (job, instance) last_over_time(ticketlock_prefix_failed_runs_total[5m])
+          )
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "More than 5% of locks on {{ $labels.instance }} are being lost"
+          summary: "More than 5% of locks{{ with $labels.prefix }} for prefix {{ . }}{{ end }} on {{ $labels.instance }} are being lost"
           description: "Clients are not renewing their leases in time, or are exceeding max_hold. They may have kept running without their locks."
       # The counter misses a failure between a restart and the first scrape, but the stored time does not. The counter still covers servers
       # that lack the other metric, or whose clock is behind.
       - alert: TicketlockJobFailed
         expr: >-
-          sum by (job, instance) (increase(ticketlock_runs_total{outcome=~"failure|lost"}[15m])) > 0
-          or max by (job, instance) (max_over_time(ticketlock_last_failed_run_timestamp_seconds[15m]) > 0) > time() - 15 * 60
+          sum by (job, instance, prefix) (increase(ticketlock_prefix_failed_runs_total[15m])) > 0
+          or max by (job, instance, prefix) (max_over_time(ticketlock_prefix_last_failed_run_timestamp_seconds[15m]) > 0) > time() - 15 * 60
+          or (
+            sum by (job, instance) (increase(ticketlock_runs_total{outcome=~"failure|lost"}[15m])) > 0
+            or max by (job, instance) (max_over_time(ticketlock_last_failed_run_timestamp_seconds[15m]) > 0) > time() - 15 * 60
+          ) unless on (job, instance) last_over_time(ticketlock_prefix_failed_runs_total[15m])
         labels:
           severity: warning
         annotations:
-          summary: "A job failed or lost its lock on {{ $labels.instance }}"
+          summary: "A job{{ with $labels.prefix }} with prefix {{ . }}{{ end }} failed or lost its lock on {{ $labels.instance }}"
           description: "Run `ticketlock history --runs --failed` to find the job."
       - alert: TicketlockJobStopped
         expr: >-
