@@ -9,6 +9,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Stdio;
 
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use site::Site;
 use test_support::databases::DatabaseKind;
@@ -253,12 +254,12 @@ async fn compaction_keeps_the_entries() {
 
     let client = Client::builder().endpoint(&site.first.endpoint).token(&token);
     let client = client.expect("a valid token").connect().await.expect("connected");
-    let key = format!("ads/{}", "k".repeat(500));
+    let cycle = async |number: u32| {
+        let guard = client.lock(&format!("ads/{number:0500}")).await.expect("granted");
+        guard.unlock(Outcome::default()).await.expect("released");
+    };
     wait_until_async("the entry is no longer needed", async || {
-        for _ in 0..50 {
-            let guard = client.lock(&key).await.expect("granted");
-            guard.unlock(Outcome::default()).await.expect("released");
-        }
+        join_all((0..200).map(cycle)).await;
         driver.newest().await.is_ok_and(|newest| newest.low > stored_by)
     })
     .await;
