@@ -40,7 +40,7 @@ impl SocketServer {
     }
 }
 
-fn list_sockets(folder: &Path, depth: u32) -> Vec<PathBuf> {
+pub fn list_sockets(folder: &Path, depth: u32) -> Vec<PathBuf> {
     let Ok(entries) = folder.read_dir() else {
         return Vec::new();
     };

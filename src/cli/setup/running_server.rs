@@ -9,7 +9,7 @@ use ticketlock::internals::grpc::admin_socket::AdminSocket;
 use ticketlock_client::Client;
 
 use crate::cli::args::ServeArgs;
-use crate::cli::server::socket::SocketServer;
+use crate::cli::server::socket::{SocketServer, list_sockets};
 
 /// The `RuntimeDirectory` of the packaged service, which `sudo` does not pass on.
 const SERVICE_DIR: &str = "/run/ticketlock/admin";
@@ -65,8 +65,13 @@ fn socket_paths(settings: &ServeArgs, access_file: &Path) -> Vec<PathBuf> {
     dirs.sort();
     dirs.dedup();
 
-    if let Some(address) = settings.listen.first() {
-        paths.extend(dirs.iter().map(|dir| dir.join(format!("{}.sock", address.port))));
+    for dir in dirs {
+        if dir.ends_with("admin") {
+            // A runtime directory belongs to one service, whose command line may override the configured port.
+            paths.extend(list_sockets(&dir, 1));
+        } else if let Some(address) = settings.listen.first() {
+            paths.push(dir.join(format!("{}.sock", address.port)));
+        }
     }
     paths
 }
