@@ -261,7 +261,12 @@ SUITES = {
     ),
     "chart": Suite(
         needs=["chart", "java"],
-        python=["*/chart/objects.py", "*/chart/servers.py", "*/chart/java_holder.py"],
+        python=[
+            "*/chart/objects.py",
+            "*/chart/readiness.py",
+            "*/chart/servers.py",
+            "*/chart/java_holder.py",
+        ],
         variables={"HELM_BIN": shutil.which("helm") or TOOLS / "helm/bin/helm"},
     ),
     "kubernetes": Suite(

@@ -22,6 +22,7 @@ from support.containers import VARIABLES, address_warnings
 from support.etcd import ETCDCTL, running_etcd
 from support.invitations import invitation_line, token_of
 from support.paths import ROOT
+from support.pauses import wait_for
 from support.postgres import (
     ENVIRONMENT,
     create_postgres_data,
@@ -224,7 +225,9 @@ class ServersTest(unittest.TestCase):
     def start(self, pod: Pod) -> None:
         """Starts the server, and checks its probes."""
         self.enterContext(pod.start()).expect("listening grpc=")
-        for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
+        readiness = pod.release.container["readinessProbe"]["httpGet"]
+        wait_for(f"{pod.name} to be ready", lambda: pod.get(**readiness) == 200)
+        for probe in ("startupProbe", "livenessProbe"):
             self.assertEqual(
                 pod.get(**pod.release.container[probe]["httpGet"]),
                 200,
