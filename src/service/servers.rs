@@ -8,8 +8,7 @@ use ticketlock_core::types::Time;
 use super::Service;
 use crate::status::{ApiError, ErrorReason};
 use crate::store::Role;
-use crate::store::journal::DriverError;
-use crate::store::roster::{PUBLISH_INTERVAL, Roster, ServerState, ServerStatus};
+use crate::store::roster::{PUBLISH_INTERVAL, Roster, ServerState, ServerStatus, TableError};
 
 /// How often a server reads the roster, and checks whether its own state has changed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,7 +78,7 @@ impl Service {
                     has_warned = false;
                     REFRESH_INTERVAL
                 }
-                Err(DriverError::Failed(error)) => {
+                Err(TableError::Rejected(error)) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(
                             error,
@@ -90,7 +89,7 @@ impl Service {
                     REJECTED_RETRY_DELAY
                 }
                 // The journal reports an outage of the database.
-                Err(_) => PUBLISH_INTERVAL,
+                Err(TableError::Unavailable(_)) => PUBLISH_INTERVAL,
             };
             self.clock().sleep(delay).await;
         }
@@ -102,7 +101,7 @@ impl Service {
         &self,
         roster: &Roster,
         published: &mut Option<(ServerState, Time)>,
-    ) -> Result<(), DriverError> {
+    ) -> Result<(), TableError> {
         let host = &self.config().host;
         roster.refresh(host).await?;
 

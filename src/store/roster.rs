@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use ticketlock_core::types::Time;
 use ticketlock_input::without_secrets;
 
-use super::journal::DriverError;
 use super::types::BoxFuture;
 use crate::sync::Mutex;
 use crate::system::clock::{Clock, unix_time};
@@ -24,14 +23,24 @@ const EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Bound: the records that a server reads.
 pub(super) const RECORDS_MAX: i64 = 100;
 
+/// A failure to use the [`StatusTable`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TableError {
+    /// The database has rejected the login or the request, and will do so again.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("{0}")]
+    Unavailable(String),
+}
+
 /// A table of texts by name in the store's database.
 pub(super) trait StatusTable: Send + Sync {
-    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), DriverError>>;
+    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), TableError>>;
 
     /// Returns up to [`RECORDS_MAX`] names with their texts.
-    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, DriverError>>;
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, TableError>>;
 
-    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), DriverError>>;
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), TableError>>;
 }
 
 /// What a server is doing. A server never publishes `Missing` or `Unknown`.
@@ -118,7 +127,7 @@ impl Roster {
     }
 
     /// Writes the record of this server, which runs at `host`.
-    pub(crate) async fn publish(&self, host: &str, state: ServerState) -> Result<(), DriverError> {
+    pub(crate) async fn publish(&self, host: &str, state: ServerState) -> Result<(), TableError> {
         let record = Record {
             address: self.address.clone(),
             host: host.to_owned(),
@@ -126,14 +135,14 @@ impl Roster {
             state,
             unix_millis: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
         };
-        let status = serde_json::to_string(&record).map_err(|error| DriverError::Failed(error.to_string()))?;
+        let status = serde_json::to_string(&record).map_err(|error| TableError::Rejected(error.to_string()))?;
         self.table.put(&self.name_at(host), &status).await
     }
 
     /// Reads the records of the other servers, and deletes those that are obsolete.
     ///
     /// Order: the first call must precede [`publish`](Self::publish), to find out whether this server's name is new.
-    pub(crate) async fn refresh(&self, host: &str) -> Result<(), DriverError> {
+    pub(crate) async fn refresh(&self, host: &str) -> Result<(), TableError> {
         let started = self.clock.now();
         let listed = self.table.list().await?.into_iter();
         let mut records: BTreeMap<String, Record> = listed
@@ -183,7 +192,7 @@ impl Roster {
     }
 
     /// Deletes the records of the stopped or missing servers whose host or address is `server`, and returns their hosts.
-    pub(crate) async fn forget(&self, server: &str) -> Result<Vec<String>, DriverError> {
+    pub(crate) async fn forget(&self, server: &str) -> Result<Vec<String>, TableError> {
         let (names, hosts): (Vec<_>, Vec<_>) = {
             let view = self.view.lock();
             let gone = view.others.iter().filter(|(_, seen)| view.is_gone(seen));
@@ -195,7 +204,7 @@ impl Roster {
         Ok(hosts)
     }
 
-    async fn delete(&self, names: &[String]) -> Result<(), DriverError> {
+    async fn delete(&self, names: &[String]) -> Result<(), TableError> {
         for name in names {
             self.table.delete(name).await?;
             self.view.lock().others.remove(name);

@@ -42,7 +42,6 @@ use hedged_write::hedged_write;
 use prefixes::EtcdJournals;
 use requests::{check_version, driver_error, exists, if_permitted, is_permission_denied, no_keys, put_key, read_key};
 use reserve::Reserve;
-use status_table::ServerKeys;
 use url::ClusterUrl;
 
 /// How long to wait for a response before also sending the request to the next member.
@@ -83,7 +82,8 @@ pub async fn open(
     *driver.client.lock() = None;
     let properties = ("etcd", durability);
     let Database(prefixes) = database;
-    let roster = Roster::new(&address, ServerKeys(prefixes.driver(prefixes.partition())?), clock);
+    // With a driver of its own, the roster's failures never move the journal's requests to another member.
+    let roster = Roster::new(&address, prefixes.driver(prefixes.partition())?, clock);
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     store.set_roster(roster);
     let probe = prefixes.login_probe()?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::entry::{EntryHeader, EntryId};
 use super::record_format::Unreadable;
 use crate::store::maintenance::Maintenance;
+use crate::store::roster::TableError;
 
 /// Stores the entries of a journal. An entry can only be appended directly after the newest one.
 ///
@@ -170,6 +171,15 @@ impl From<Unreadable> for DriverError {
             Self::Newer(error.problem)
         } else {
             Self::Damaged(error.problem)
+        }
+    }
+}
+
+impl From<DriverError> for TableError {
+    fn from(error: DriverError) -> Self {
+        match error {
+            DriverError::Failed(problem) => Self::Rejected(problem),
+            error => Self::Unavailable(error.to_string()),
         }
     }
 }

@@ -32,7 +32,6 @@ use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning, table_name};
 use durability::DurabilityCheck;
 use errors::{creation_error, driver_error, read_error, timed_out};
-use status_table::ServersTable;
 use tables::Tables;
 
 /// How many leading bytes of an entry are fetched to decode its header.
@@ -86,7 +85,7 @@ pub async fn open(
     let properties = ("postgres", observer.durability().await?);
     let has_transaction_pooler = Arc::clone(&observer.has_transaction_pooler);
     let observer = Arc::new(AsyncMutex::new(observer));
-    let roster = Roster::new(&address, ServersTable(Arc::clone(&observer)), clock);
+    let roster = Roster::new(&address, Arc::clone(&observer), clock);
     let mut store = JournalStore::start_shared(partition, driver, properties, address, shards, clock, ids).await?;
     store.has_transaction_pooler = has_transaction_pooler;
     store.set_roster(roster);

@@ -12,52 +12,52 @@ use tokio_postgres::{Client, Error};
 use super::errors::{driver_error, timed_out};
 use super::{CONNECT_TIMEOUT, PostgresDriver};
 use crate::store::BoxFuture;
-use crate::store::journal::DriverError;
-use crate::store::roster::{RECORDS_MAX, StatusTable};
+use crate::store::roster::{RECORDS_MAX, StatusTable, TableError};
 use crate::sync::AsyncMutex;
 
 /// The timeout for the statements of one operation.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes turns with the replication check on its connection, so that a server needs no additional one.
-pub(super) struct ServersTable(pub(super) Arc<AsyncMutex<PostgresDriver>>);
+/// The driver of the replication check. Taking turns on its connection saves each server an additional one.
+type SharedDriver = Arc<AsyncMutex<PostgresDriver>>;
 
-impl ServersTable {
-    /// Calls `operation` with a connection and the name of the journal's table.
-    async fn run<T>(&self, operation: impl AsyncFnOnce(&Client, &str) -> Result<T, Error>) -> Result<T, DriverError> {
-        let driver = self.0.lock().await;
-        let connection = driver.reader(CONNECT_TIMEOUT).await?;
-        let result = tokio::time::timeout(STATEMENT_TIMEOUT, operation(&connection.client, &driver.table)).await;
-        let result = result.map_err(|_| timed_out())?;
+/// Calls `operation` with a connection and the name of the journal's table.
+async fn run<T>(
+    driver: &SharedDriver,
+    operation: impl AsyncFnOnce(&Client, &str) -> Result<T, Error>,
+) -> Result<T, TableError> {
+    let driver = driver.lock().await;
+    let connection = driver.reader(CONNECT_TIMEOUT).await?;
+    let result = tokio::time::timeout(STATEMENT_TIMEOUT, operation(&connection.client, &driver.table)).await;
+    let result = result.map_err(|_| timed_out())?;
 
-        // Class 42 has the missing privileges, tables and columns. They say nothing about the connection.
-        let is_rejected = |error: &Error| error.code().is_some_and(|code| code.code().starts_with("42"));
-        let is_locked = |error: &Error| error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE);
-        if result
-            .as_ref()
-            .err()
-            .is_none_or(|error| is_rejected(error) || is_locked(error))
-        {
-            driver.reads.lock().push_back(connection);
-        }
-        result.map_err(|error| {
-            if is_rejected(&error) {
-                DriverError::Failed(format!(
-                    "{}_servers: {}",
-                    driver.table,
-                    ticketlock_postgres::describe(&error)
-                ))
-            } else {
-                driver_error(&error)
-            }
-        })
+    // Class 42 has the missing privileges, tables and columns. They say nothing about the connection.
+    let is_rejected = |error: &Error| error.code().is_some_and(|code| code.code().starts_with("42"));
+    let is_locked = |error: &Error| error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE);
+    if result
+        .as_ref()
+        .err()
+        .is_none_or(|error| is_rejected(error) || is_locked(error))
+    {
+        driver.reads.lock().push_back(connection);
     }
+    result.map_err(|error| {
+        if is_rejected(&error) {
+            TableError::Rejected(format!(
+                "{}_servers: {}",
+                driver.table,
+                ticketlock_postgres::describe(&error)
+            ))
+        } else {
+            driver_error(&error).into()
+        }
+    })
 }
 
-impl StatusTable for ServersTable {
-    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), DriverError>> {
+impl StatusTable for SharedDriver {
+    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), TableError>> {
         let values = format!("({}, {})", literal(name), literal(status));
-        Box::pin(self.run(async move |client, journal| {
+        Box::pin(run(self, async move |client, journal| {
             let upsert = format!(
                 "insert into {journal}_servers (name, status) values {values} \
                  on conflict (name) do update set status = excluded.status"
@@ -66,8 +66,8 @@ impl StatusTable for ServersTable {
         }))
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, DriverError>> {
-        Box::pin(self.run(async |client, journal| {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, TableError>> {
+        Box::pin(run(self, async |client, journal| {
             let query = format!("select name, status from {journal}_servers order by name limit {RECORDS_MAX}");
             let rows = match client.query_typed(&query, &[]).await {
                 Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
@@ -80,9 +80,9 @@ impl StatusTable for ServersTable {
         }))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), DriverError>> {
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), TableError>> {
         let name = literal(name);
-        Box::pin(self.run(async move |client, journal| {
+        Box::pin(run(self, async move |client, journal| {
             execute_unsynced(client, &format!("delete from {journal}_servers where name = {name}")).await
         }))
     }

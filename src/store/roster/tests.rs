@@ -12,16 +12,16 @@ const SECOND: Duration = Duration::from_secs(1);
 struct MemoryTable(Arc<Mutex<BTreeMap<String, String>>>);
 
 impl StatusTable for MemoryTable {
-    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), DriverError>> {
+    fn put<'a>(&'a self, name: &'a str, status: &'a str) -> BoxFuture<'a, Result<(), TableError>> {
         self.0.lock().insert(name.to_owned(), status.to_owned());
         Box::pin(async { Ok(()) })
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, DriverError>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, TableError>> {
         Box::pin(async { Ok(Vec::from_iter(self.0.lock().clone())) })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), DriverError>> {
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), TableError>> {
         self.0.lock().remove(name);
         Box::pin(async { Ok(()) })
     }

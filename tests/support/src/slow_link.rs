@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crate::wait::outlast;
+
 /// Relays connections to a port on the loopback address, for as long as the test runs.
 pub struct SlowLink {
     pub port: u16,
@@ -51,7 +53,7 @@ fn copy(mut source: &TcpStream, mut sink: &TcpStream, rate: &AtomicU32) -> io::R
         if sink.write_all(buffer.split_at(count).0).is_err() {
             break;
         }
-        thread::sleep(Duration::from_secs(count as u64) / rate.load(Ordering::Relaxed));
+        outlast(Duration::from_secs(count as u64) / rate.load(Ordering::Relaxed));
     }
     source.shutdown(Shutdown::Both).and(sink.shutdown(Shutdown::Both))
 }
