@@ -1,5 +1,6 @@
 """Uses the baseline release together with this version, in both directions. `make compatibility` runs this, and builds the release."""
 
+import hashlib
 import json
 import os
 import subprocess
@@ -33,6 +34,7 @@ from versions import (
     cargo_test_in_release,
     output_of,
     release,
+    run,
 )
 
 # The packages and features of `make test`, so that nothing is built again.
@@ -187,6 +189,37 @@ class UpgradeTest(unittest.TestCase):
         stored_jobs.check_corrections(standby)
         stored_jobs.check_runs(standby)
         stored_jobs.check_members(standby)
+
+    def test_a_pair_with_equal_access_files_fails_over_and_back(self) -> None:
+        digest = hashlib.sha256(b"secret").hexdigest()
+        access = self.folder / "access.toml"
+        access.write_text(
+            f"[[token]]\nidentity = 'ann'\nsha256 = '{digest}'\n"
+            "[[rule]]\nidentity = 'ann'\nallow = ['acquire']\n"
+        )
+        store = self.enterContext(databases.postgres())
+
+        def start(program: Path) -> Server:
+            return self.enterContext(Server(program, store, f"--access={access}"))
+
+        def lock(server: Server) -> int:
+            variables = server.environment | {"TICKETLOCK_TOKEN": "secret"}
+            command = "lock k --detach --ttl=10m --no-wait"
+            return run(PRESENT, *command.split(), env=variables).returncode
+
+        first = start(self.before)
+        wait_for("an active server", lambda: info(first).active)
+        self.assertEqual(lock(first), 0)
+
+        # A release that reports no readiness, as either server, does not block a switchover.
+        second = start(self.after)
+        output_of(PRESENT, "drain", "--switchover", env=first.environment)
+        self.assertEqual(lock(second), 75)
+
+        third = start(self.before)
+        second.process.kill()
+        wait_for("the takeover", lambda: info(third).active)
+        self.assertEqual(lock(third), 75)
 
 
 class DowngradeTest(UpgradeTest):
