@@ -84,6 +84,14 @@ struct Record {
     unix_millis: u64,
 }
 
+impl Record {
+    /// Returns true if `name` is the host, or the address with or without its scheme.
+    fn is_called(&self, name: &str) -> bool {
+        let authority = self.address.split_once("://").map(|(_, authority)| authority);
+        self.host == name || self.address == name || authority == Some(name)
+    }
+}
+
 /// Another server's record, with what this server has observed about it.
 struct SeenRecord {
     record: Record,
@@ -196,7 +204,7 @@ impl Roster {
         let (names, hosts): (Vec<_>, Vec<_>) = {
             let view = self.view.lock();
             let gone = view.others.iter().filter(|(_, seen)| view.is_gone(seen));
-            gone.filter(|(_, seen)| seen.record.host == server || seen.record.address == server)
+            gone.filter(|(_, seen)| seen.record.is_called(server))
                 .map(|(name, seen)| (name.clone(), seen.record.host.clone()))
                 .unzip()
         };

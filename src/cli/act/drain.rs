@@ -36,8 +36,7 @@ enum Readiness {
 pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let endpoints = &args.connection.server.endpoint;
     if endpoints.len() != 1 {
-        let problem =
-            "--endpoint lists multiple servers, but `ticketlock drain` stops only one; specify a single endpoint";
+        let problem = "several endpoints are configured, but `ticketlock drain` stops only one server; specify a single endpoint with --endpoint";
         return Err(Error::Argument(problem.to_owned()).into());
     }
 

@@ -12,7 +12,7 @@ use crate::cli::output::Format;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  \
     ticketlock forget-server locks2:8476\n\n\
-    A server that has stopped stays listed for a day, and raises an alert. Requires the `revoke` permission for all \
+    A server that has stopped stays listed for a day, and raises TicketlockStandbyNotReady. Requires the `revoke` permission for all \
     keys.\n\n\
     Exit status: 0 removed, 75 no such server is stopped or missing, 69 server unavailable.")]
 pub struct ForgetServerArgs {

@@ -95,7 +95,7 @@ pub enum Command {
     Forget(ForgetArgs),
     /// Resume grants that the server paused after possible data loss.
     EndPause(EndPauseArgs),
-    /// Remove a retired server from the list in `health`, and clear its alert.
+    /// Remove a retired server from the list in `health`.
     ForgetServer(ForgetServerArgs),
     /// Temporarily block new grants for a key or key prefix.
     ///
@@ -221,10 +221,10 @@ pub struct BackupArgs {
                   over, and the command reports whether one did."
 )]
 pub struct DrainArgs {
-    /// Stop the server only if a standby is ready, and fail unless another server takes over.
+    /// Check that a standby is ready, and fail unless another server takes over.
     ///
-    /// Exits with 75, and stops nothing, if no known standby is ready. If readiness is unknown, the command warns and stops
-    /// the server. Exits with 69 if the server has stopped and no other has taken over.
+    /// Exits with 75, and stops nothing, if `ticketlock health` lists standbys but none is ready. If it lists none, the
+    /// command warns and stops the server anyway. Exits with 69 if the server has stopped and no other has taken over.
     #[arg(long)]
     pub switchover: bool,
     /// Reason to record in the audit log.

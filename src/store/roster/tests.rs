@@ -140,6 +140,6 @@ async fn only_a_server_that_is_gone_can_be_forgotten() {
     states_after(&roster, SECOND).await;
 
     assert_eq!(roster.forget("b").await, Ok(Vec::new()));
-    assert_eq!(roster.forget("http://proxy").await, Ok(vec!["c".to_owned()]));
+    assert_eq!(roster.forget("proxy").await, Ok(vec!["c".to_owned()]));
     assert_eq!(states_after(&roster, SECOND).await, [ServerState::Standby]);
 }
