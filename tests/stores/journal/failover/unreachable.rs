@@ -128,7 +128,7 @@ async fn grants_to_a_session_that_is_cut_off_do_not_delay_the_takeover() {
         id: id.into(),
         call: Some(v1::session_call::Call::Lock(v1::LockRequest {
             key: "k".into(),
-            request_id: vec![id; 16].into(),
+            request_id: vec![id; 16],
             ttl: Some((SECOND * 10).try_into().expect("a duration")),
             ..Default::default()
         })),
