@@ -19,7 +19,7 @@ use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
     HOLDER_STATES, MANUAL_CLIENT, NO_END, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, StartTimes, WINNER_STATES,
-    decode_change, period_to_wire,
+    decode_change, millis_to_wire, period_to_wire,
 };
 use crate::store::shard_records::put_numbered_last;
 
@@ -320,7 +320,7 @@ fn write_skip<'a>(fields: &'a mut Fields, skip: &Skip) -> &'a mut Fields {
     fields.message(3, |it| write_spec(it, &skip.spec));
     fields.message(4, |it| write_job(it, &skip.job));
     fields.message(5, |it| write_cause(it, &skip.cause));
-    fields.number(6, nanos(skip.waited) / 1_000_000);
+    fields.number(6, millis_to_wire(skip.waited));
     fields.number(7, skip.unix_seconds).number(8, skip.follows_gap)
 }
 
@@ -398,7 +398,7 @@ fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {
         reason,
         outcome,
     } = end;
-    fields.number(1, nanos(*lasted) / 1_000_000);
+    fields.number(1, millis_to_wire(*lasted));
     write_reason(fields, 2, reason.as_ref());
     write_outcome(fields, 5, outcome)
 }

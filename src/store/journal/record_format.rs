@@ -370,9 +370,13 @@ fn delay_from_wire(wire: WireDelay) -> Result<DelayRecord, Unreadable> {
     })
 }
 
-/// Converts an active period to whole milliseconds.
+/// Converts a duration to whole milliseconds.
+pub(super) fn millis_to_wire(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 pub(super) fn period_to_wire(period: ActivePeriod) -> u64 {
-    u64::try_from(period.0.as_millis()).unwrap_or(u64::MAX)
+    millis_to_wire(period.0)
 }
 
 pub(super) fn period_from_wire(milliseconds: u64) -> ActivePeriod {

@@ -418,6 +418,31 @@ fn every_field_is_written() {
     });
 }
 
+/// Goal: a duration that is stored in milliseconds keeps its value even if it would overflow in nanoseconds.
+#[test]
+fn milliseconds_keep_their_whole_range() {
+    let end = WireTicketEnd {
+        lasted: u64::MAX,
+        ..wire_ticket_end()
+    };
+    check_round_trip(&WireChange {
+        end: Some(end),
+        ..wire_change(Some(WireChangeKind::DeleteTicket(2)))
+    });
+
+    let skip = WireSkip {
+        spec: Some(wire_spec(1)),
+        job: Some(wire_job()),
+        cause: wire_causes().into_iter().next(),
+        waited: u64::MAX,
+        ..WireSkip::default()
+    };
+    check_round_trip(&WireChange {
+        put_skip: Some(Box::new(skip)),
+        ..wire_change(Some(WireChangeKind::DeleteEnd(0)))
+    });
+}
+
 /// Goal: `change_bytes` never underestimates the encoded size of a change, even for re-entries with large metadata.
 #[test]
 fn the_estimated_size_is_an_upper_bound() {
