@@ -97,7 +97,7 @@ dashboard:
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# The remaining values are passed through to the pods unchanged.
+# The remaining values are passed through to the pods. If you set a limit below its default request, the request is lowered to match.
 resources:
   requests:
     cpu: 100m

@@ -221,6 +221,22 @@ class ObjectsTest(unittest.TestCase):
         self.assertEqual(fixed.pod_services, {})
         self.assertNotIn("WARNING", plain.notes)
 
+    def test_a_default_request_never_exceeds_its_limit(self) -> None:
+        def requests(**resources: Tree) -> Tree:
+            release = Release({**SECURE, "resources": resources})
+            self.assertEqual(release.container["resources"]["limits"], resources["limits"])
+            return release.container["resources"]["requests"]
+
+        defaults = {"cpu": "100m", "memory": "256Mi"}
+        for memory in "128Mi", "256M", "0.125Gi", "129e6", 134_217_728:
+            self.assertEqual(requests(limits={"memory": memory}), defaults | {"memory": memory})
+        for cpu in "50m", 0.05:
+            self.assertEqual(requests(limits={"cpu": cpu}), defaults | {"cpu": cpu})
+        for memory in "256Mi", "1G", "1Gi", "1Ti", 2**30:
+            self.assertEqual(requests(limits={"memory": memory, "cpu": 1}), defaults)
+        own = {"cpu": "10m", "memory": "64Mi"}
+        self.assertEqual(requests(limits={"memory": "128Mi"}, requests=own), own)
+
     def test_shared_memory_outlasts_the_container(self) -> None:
         """Otherwise, a server that syncs in the background would pause after each crash."""
         release = Release(SECURE)

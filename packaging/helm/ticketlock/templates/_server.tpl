@@ -69,6 +69,29 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Takes `resources`, and lowers each default request to a smaller limit, because Kubernetes would reject the pod. */}}
+{{- define "ticketlock.resources" -}}
+{{- $resources := deepCopy . -}}
+{{- range $name, $default := dict "cpu" "100m" "memory" "256Mi" -}}
+  {{- $limit := get ($resources.limits | default dict) $name -}}
+  {{- $request := get ($resources.requests | default dict) $name | toString -}}
+  {{- if and $limit (eq $request $default) -}}
+    {{- if lt (include "ticketlock.quantity" $limit | float64) (include "ticketlock.quantity" $default | float64) -}}
+      {{- $_ := set $resources.requests $name $limit -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $resources -}}
+{{- end -}}
+
+{{/* Converts a Kubernetes quantity, such as 128Mi, to a number. */}}
+{{- define "ticketlock.quantity" -}}
+{{- $decimal := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 -}}
+{{- $binary := dict "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) -}}
+{{- mulf (trimSuffix $unit (toString .)) (get (merge $decimal $binary) $unit | default 1e15) -}}
+{{- end -}}
+
 {{/* The variables of a server, as a list in YAML. */}}
 {{- define "ticketlock.env" -}}
 {{- $entries := list (dict "name" "POD_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name"))) -}}

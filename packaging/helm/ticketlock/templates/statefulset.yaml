@@ -109,7 +109,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
           {{- with .Values.resources }}
-          resources: {{ toJson . }}
+          resources: {{ include "ticketlock.resources" . }}
           {{- end }}
           securityContext:
             allowPrivilegeEscalation: false
