@@ -345,7 +345,8 @@ impl Failure {
     /// Returns a hint for the error message if the access token is missing or was rejected.
     fn token_remedy(&self) -> Option<&'static str> {
         match self.reason.as_str() {
-            "UNAUTHENTICATED" => {
+            // The server's message about a JWT already says what to check.
+            "UNAUTHENTICATED" if !self.message.starts_with("the JWT") => {
                 Some("Check the access token, or get a new one with `ticketlock invite` and `ticketlock join`")
             }
             // Only this suffix of the server's message shows that the call had no access token.

@@ -44,7 +44,8 @@ func withHandshakeHint(err error) error {
 
 // withTokenHint appends a hint to the server's error message if the access token was rejected or missing.
 func withTokenHint(reason, message string) string {
-	if reason == "UNAUTHENTICATED" {
+	// The server's message about a JWT already says what to check.
+	if reason == "UNAUTHENTICATED" && !strings.HasPrefix(message, "the JWT") {
 		return message + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock join`"
 	}
 	if reason == "PERMISSION_DENIED" && strings.HasSuffix(message, anonymousSuffix) {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
 use ticketlock_proto::v1;
-use tokio::time::sleep;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use ticketlock_proto::v1::session_event::Event;
+use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use super::Session;
@@ -30,6 +32,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The extra time that the client requests for acknowledging a grant, in case the process is stalled when its turn
 /// comes. The clients for the other languages request the same.
 const ACK_PATIENCE: Duration = Duration::from_secs(15);
+/// How long the stream's messages stay unread while the server checks a new access token.
+const TOKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
     let task = SessionTask {
@@ -60,7 +64,7 @@ enum ResponseStream {
 /// The `Session` stream, and the channel that is reserved for it.
 struct SessionStream {
     responses: Streaming<v1::SessionResponse>,
-    _channel: CountedChannel,
+    reserved: CountedChannel,
 }
 
 impl ResponseStream {
@@ -69,6 +73,14 @@ impl ResponseStream {
         match self {
             Self::Session(stream) => stream.responses.message().await.map_err(Error::from),
             Self::Plain(plain) => plain.next().await,
+        }
+    }
+
+    /// Returns `None` for plain streams, whose calls each have their own channel and token.
+    fn channel(&self) -> Option<Channel> {
+        match self {
+            Self::Session(stream) => Some(stream.reserved.channel.clone()),
+            Self::Plain(_) => None,
         }
     }
 }
@@ -239,12 +251,17 @@ impl SessionTask {
             return Ok(ResponseStream::Plain(Box::new(transport)));
         }
         // Box this future, because it would otherwise take up space in the task for the task's whole lifetime.
-        let mut opening = Box::pin(open(inner, &self.session));
+        let stream = self.with_timers(Box::pin(open(inner, &self.session))).await?;
+        Ok(ResponseStream::Session(Box::new(stream)))
+    }
+
+    /// Runs the session's timers until `work` has finished.
+    async fn with_timers<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
         let mut left = Duration::ZERO;
         loop {
             tokio::select! {
                 biased;
-                opened = &mut opening => return opened.map(|stream| ResponseStream::Session(Box::new(stream))),
+                result = &mut work => return result,
                 () = sleep(left) => left = self.run_due_timers(),
             }
         }
@@ -312,6 +329,13 @@ impl SessionTask {
                             }
                             self.on_first_response();
                         }
+                        if has_expired_token(&message)
+                            && let Some(channel) = responses.channel()
+                            && self.has_valid_token(channel).await
+                        {
+                            // Discard the message, so that the next stream resends the rejected calls.
+                            return StreamEnd { has_received: true, error: None };
+                        }
                         self.session.on_message(message);
                         if !has_received {
                             self.report_store();
@@ -336,6 +360,20 @@ impl SessionTask {
                 () = &mut timer => {}
             }
         }
+    }
+
+    /// Returns true if the server accepts the client's current token. A stream whose own JWT has expired still keeps its
+    /// locks, so it must not be replaced before then.
+    async fn has_valid_token(&self, channel: Channel) -> bool {
+        if let Some(token) = &self.connect_options.transport.token {
+            token.expire();
+        }
+        let mut service = LockServiceClient::new(channel);
+        let call = timeout(
+            TOKEN_CHECK_TIMEOUT,
+            service.get_server_info(v1::GetServerInfoRequest {}),
+        );
+        matches!(self.with_timers(Box::pin(call)).await, Ok(Ok(_)))
     }
 
     /// Returns true if the active server responds on a new connection. Waits briefly before returning, so that the old
@@ -403,6 +441,12 @@ impl Drop for SessionTask {
     }
 }
 
+/// Returns true if the server has rejected a call on an open stream because of that stream's token.
+fn has_expired_token(message: &v1::SessionResponse) -> bool {
+    let mut events = message.events.iter();
+    events.any(|call| matches!(&call.event, Some(Event::Error(error)) if error.reason == "UNAUTHENTICATED"))
+}
+
 async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<SessionStream, Error> {
     let call = |channel: Channel| {
         let hello = v1::Hello {
@@ -419,7 +463,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Sessio
         })
     };
     match inner.open_stream(inner.transport.connect_timeout, call).await {
-        Ok((responses, _channel)) => Ok(SessionStream { responses, _channel }),
+        Ok((responses, reserved)) => Ok(SessionStream { responses, reserved }),
         Err(error) => {
             inner.connections.set_error(Some(error.clone()));
             Err(error)

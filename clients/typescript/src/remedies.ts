@@ -39,7 +39,8 @@ export function tokenRemedy(
   reason: string | undefined,
   message: string,
 ): string | undefined {
-  if (reason === "UNAUTHENTICATED") {
+  // The server's message about a JWT already says what to check.
+  if (reason === "UNAUTHENTICATED" && !message.startsWith("the JWT")) {
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message.endsWith(ANONYMOUS)) {

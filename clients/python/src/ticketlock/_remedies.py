@@ -49,7 +49,8 @@ def with_token_remedy(reason: str, message: str) -> str:
     """Appends a hint to the server's message if the access token is rejected or
     missing.
     """
-    if reason == "UNAUTHENTICATED":
+    # The server's message about a JWT already says what to check.
+    if reason == "UNAUTHENTICATED" and not message.startswith("the JWT"):
         return (
             f"{message}; check the access token, "
             "or get a new one with `ticketlock invite` and `ticketlock join`"

@@ -28,7 +28,8 @@ final class Remedies {
 
   /** Appends a hint to the server's message if the access token was rejected or missing. */
   static String withTokenRemedy(String reason, String message) {
-    if (reason.equals("UNAUTHENTICATED")) {
+    // The server's message about a JWT already says what to check.
+    if (reason.equals("UNAUTHENTICATED") && !message.startsWith("the JWT")) {
       return message
           + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock"
           + " join`";
