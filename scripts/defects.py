@@ -270,7 +270,7 @@ DEFECTS = [
     ("invitation-unchecked", "a damaged invitation is refused", "crates/input/src/invitation.rs",
      "stated != checksum(content)", "stated.is_empty()", [*COMMAND, "setup::a_line"]),
     ("rule-outlives-removal", "a removed rule ends what it has allowed", "src/access/stream.rs",
-     ".is_none_or(|it| !Arc::ptr_eq(it, &rules))", ".is_none()", [*API, "removed_rules::"]),
+     ".is_none_or(|it| !Arc::ptr_eq(it, &enforced))", ".is_none()", [*API, "removed_rules::"]),
     ("outcome-forgotten", "a grant that is withdrawn after a restart passes its outcome on", RULES + "rules/recover.rs",
      "has_outcome.then(|| record.token.0.saturating_sub(1))", "has_outcome.then_some(ticket.ticket.0)", CORE),
     ("returned-waiter-skipped", "a waiter that has returned is not skipped", RULES + "rules/lock.rs",

@@ -5,6 +5,7 @@
 //! code.
 
 pub mod access {
+    pub use crate::access::fuzz::fuzz_jwt;
     pub use crate::access::{Access, hash};
 
     pub mod change {
@@ -139,8 +140,8 @@ pub mod telemetry {
 
     pub mod names {
         pub use crate::telemetry::names::{
-            ALL, CERTIFICATE_EXPIRY, JOB_FAILURE, JOB_OVERDUE, JOB_SUCCESS, MetricKind, PAGE_INFO, PARTITION_INFO,
-            PARTITION_PREFIXES, STORE_FREE,
+            ALL, CERTIFICATE_EXPIRY, ISSUER_KEYS_AGE, JOB_FAILURE, JOB_OVERDUE, JOB_SUCCESS, MetricKind, PAGE_INFO,
+            PARTITION_INFO, PARTITION_PREFIXES, STORE_FREE,
         };
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use toml::Value;
 use toml::de::{DeTable, DeValue};
+use toml::{Table, Value};
 
 use super::expiry::Token;
 use super::file;
@@ -84,10 +84,18 @@ impl AccessText {
         let mut combined = if is_editable {
             self.clone()
         } else {
-            Self::of(&self.parsed)?
+            let mut rewritten = Self::of(&self.parsed)?;
+            rewritten.replace(with_lines(&rewritten.text, &self.issuer_entries()))?;
+            rewritten
         };
         combined.include(stored)?;
         Ok(combined)
+    }
+
+    fn issuer_entries(&self) -> String {
+        let mut entries: Table = self.text.parse().unwrap_or_default();
+        entries.retain(|kind, _| kind == "issuer");
+        entries.to_string()
     }
 
     /// Deletes the entries that the store has removed, and adds its invitations.
@@ -224,28 +232,41 @@ impl AccessText {
         if missing.is_empty() {
             return Ok(None);
         }
+        if self.parsed.has_workload(identity) {
+            return Err(format!(
+                "identity {identity:?} belongs to an [[issuer.workload]], which would also gain permissions for {}. \
+                 Nothing was changed. Invite a new identity, or add a [[rule]] to the access file",
+                describe(prefix, &missing)
+            ));
+        }
 
         let entry = rule_entry(identity, prefix, &invited_permissions(is_operator));
         self.replace(with_lines(&self.text, &entry))?;
         Ok(Some(describe(prefix, &missing)))
     }
 
-    /// Removes an access token. The rules of its identity go with the last one, so that nobody inherits them.
+    /// Removes an access token. The rules of its identity go with the last one, so that nobody inherits them,
+    /// unless a workload still uses them.
     pub fn remove_token(&mut self, token: &ListedToken) -> Result<(), String> {
         self.remove_entries("token", "sha256", |digits| {
             digits.trim().eq_ignore_ascii_case(&token.sha256)
         })?;
-        if self.tokens().iter().all(|other| other.identity != token.identity) {
+        let has_token = self.tokens().iter().any(|other| other.identity == token.identity);
+        if !has_token && !self.parsed.has_workload(&token.identity) {
             self.remove_entries("rule", "identity", |identity| identity == token.identity)?;
         }
         Ok(())
     }
 
-    /// Removes the rules that `invite` wrote for an identity, unless someone has changed their permissions.
+    /// Removes the rules that `invite` wrote for an identity, unless someone has changed their permissions or a
+    /// workload uses them.
     ///
     /// An access file may have such rules without a marker. They are recognized by their exact text, and by directly
     /// following their access token or each other.
     pub fn remove_invited_rules(&mut self, identity: &str) -> Result<(), String> {
+        if self.parsed.has_workload(identity) {
+            return Ok(());
+        }
         let tokens = self.find_entries("token", "identity", |name| name == identity);
         let mut ends = Vec::from_iter(tokens.iter().map(|token| token.whole.end));
         let entries = self.find_entries("rule", "identity", |name| name == identity);

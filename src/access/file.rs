@@ -8,6 +8,7 @@ use ticketlock_input::{find_invisible, find_paste_mistake, line_at, without_valu
 use toml::{Spanned, Value};
 
 use super::expiry::Token;
+use super::jwt::issuers::{self, IssuerEntry};
 use super::rules::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule};
 
 pub(super) const INVALID_EXPIRY: &str =
@@ -24,6 +25,8 @@ struct AccessFile {
     token: Vec<Spanned<TokenEntry>>,
     #[serde(default)]
     rule: Vec<Spanned<Rule>>,
+    #[serde(default)]
+    issuer: Vec<IssuerEntry>,
 }
 
 #[derive(Deserialize)]
@@ -82,7 +85,16 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         }
     }
 
-    check_rules(&file.rule, &tokens, |rule, problem| warn(at(rule.span(), problem)));
+    for identity in file.issuer.iter().flat_map(IssuerEntry::identities) {
+        check_identity(identity.get_ref()).map_err(|problem| at(identity.span(), problem))?;
+    }
+    let issuers = issuers::parse(file.issuer).map_err(|(span, problem)| rejected(span, problem))?;
+
+    let mut identities = HashSet::from([ANONYMOUS, EVERYBODY]);
+    identities.extend(tokens.values().map(|token| &*token.identity));
+    let workloads = issuers.iter().flat_map(|issuer| &issuer.workloads);
+    identities.extend(workloads.map(|workload| &*workload.identity));
+    check_rules(&file.rule, &identities, |rule, problem| warn(at(rule.span(), problem)));
     if file.rule.is_empty() {
         warn(
             "no [[rule]] is defined, so all lock requests will be rejected unless a shared store has invitations"
@@ -91,7 +103,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     }
 
     let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
-    Ok(AccessRules::new(tokens, rules))
+    Ok(AccessRules::with_issuers(tokens, rules, issuers))
 }
 
 /// Returns the length and the Unix time of the [`ISSUE_MARK`] comment, if it is the rest of the line at `offset`.
@@ -109,13 +121,7 @@ pub(super) fn check_identity(name: &str) -> Result<(), &'static str> {
 }
 
 /// Warns about rules that are valid, but probably allow less than their author expects.
-fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: impl Fn(&Spanned<Rule>, &str)) {
-    let identities: HashSet<&str> = tokens
-        .values()
-        .map(|token| &*token.identity)
-        .chain([ANONYMOUS, EVERYBODY])
-        .collect();
-
+fn check_rules(rules: &[Spanned<Rule>], identities: &HashSet<&str>, warn: impl Fn(&Spanned<Rule>, &str)) {
     for rule in rules {
         let Rule {
             identity,

@@ -2,7 +2,7 @@
 //!
 //! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream
 //! checks the current rules. Without the file, all clients may do everything. A shared store can add and remove
-//! entries; see [`stored`].
+//! entries; see [`stored`]. Instead of a stored token, a client can present a [`jwt`] from an issuer in the file.
 
 pub mod change;
 pub(crate) mod digest;
@@ -10,10 +10,15 @@ pub(crate) mod digest;
 pub mod edit;
 pub(crate) mod expiry;
 mod file;
+pub(crate) mod fuzz;
 mod header;
+mod jwt;
+mod key_refresh;
 mod rules;
 pub mod stored;
 pub(crate) mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -29,6 +34,9 @@ use crate::system::watched_files::WatchedFiles;
 use crate::text::quoted_name;
 use edit::AccessText;
 use expiry::TokenExpiry;
+use jwt::keys::{KeySet, KeySets};
+use jwt::verifier::{Jwt, Rejection, Verifier, is_jwt};
+use key_refresh::FetchStates;
 use rules::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule};
 use stored::StoredEntries;
 
@@ -52,14 +60,30 @@ pub struct Access {
     watched: WatchedFiles,
     sources: Mutex<Sources>,
     /// The combination of the `sources`.
-    current: ArcSwap<AccessRules>,
+    current: ArcSwap<Enforced>,
     reload_problem: ArcSwapOption<String>,
+    fetches: Mutex<FetchStates>,
+}
+
+/// One version of everything that decides about a request.
+struct Enforced {
+    rules: AccessRules,
+    jwts: Verifier,
 }
 
 struct Sources {
     file: AccessText,
     /// After an error, the removals are unknown, so nobody is admitted.
     stored: Result<StoredEntries, String>,
+    /// Includes the stored keys of issuers that the file does not have yet.
+    keys: KeySets,
+}
+
+impl Sources {
+    fn keys_in_use(&self) -> impl Iterator<Item = (&String, &KeySet)> {
+        let issuers = self.file.parsed.issuers.iter();
+        issuers.filter_map(|issuer| self.keys.get_key_value(&issuer.url))
+    }
 }
 
 impl Access {
@@ -70,12 +94,17 @@ impl Access {
         Ok(Self {
             path: path.to_owned(),
             watched,
-            current: ArcSwap::from_pointee(file.parsed.clone()),
+            current: ArcSwap::from_pointee(Enforced {
+                rules: file.parsed.clone(),
+                jwts: Verifier::new(0, file.parsed.issuers.clone(), KeySets::new()),
+            }),
             sources: Mutex::new(Sources {
                 file,
                 stored: Ok(StoredEntries::default()),
+                keys: KeySets::new(),
             }),
             reload_problem: ArcSwapOption::empty(),
+            fetches: Mutex::default(),
         })
     }
 
@@ -111,8 +140,14 @@ impl Access {
     /// Applies what [`Self::read`] has returned.
     pub(crate) fn replace(&self, file: AccessText) {
         let mut sources = self.sources.lock();
-        sources.file = file;
+        let earlier = std::mem::replace(&mut sources.file, file);
+        for issuer in earlier.parsed.issuers {
+            if sources.file.parsed.issuers.iter().all(|kept| kept.url != issuer.url) {
+                sources.keys.remove(&issuer.url);
+            }
+        }
         self.combine(&sources);
+        self.refetch_keys();
         self.reload_problem.store(None);
     }
 
@@ -123,16 +158,19 @@ impl Access {
         self.combine(&sources);
     }
 
-    fn combine(&self, Sources { file, stored }: &Sources) {
+    fn combine(&self, Sources { file, stored, keys }: &Sources) {
+        let enforce = |rules: AccessRules| {
+            let jwts = Verifier::new(self.current().jwts.version + 1, rules.issuers.clone(), keys.clone());
+            self.current.store(Arc::new(Enforced { rules, jwts }));
+        };
         let Ok(stored) = stored else {
-            let nobody = AccessRules::new(HashMap::new(), Vec::new());
-            return self.current.store(Arc::new(nobody));
+            return enforce(AccessRules::new(HashMap::new(), Vec::new()));
         };
         let combined = stored.apply_to(&file.parsed);
 
         for rule in stored.removed_from(&file.parsed).rules {
             let has_token = combined.tokens.values().any(|token| *token.identity == rule.identity);
-            if has_token && !combined.rules.contains(&rule) {
+            if (has_token || combined.has_workload(&rule.identity)) && !combined.rules.contains(&rule) {
                 tracing::warn!(
                     identity = rule.identity,
                     prefix = rule.prefix,
@@ -141,7 +179,7 @@ impl Access {
                 );
             }
         }
-        self.current.store(Arc::new(combined));
+        enforce(combined);
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -159,18 +197,19 @@ impl Access {
 
     /// Returns a number that is equal on servers with the same tokens and permissions, but does not reveal them.
     pub(crate) fn digest(&self) -> u64 {
-        self.current().digest
+        self.current().rules.digest
     }
 
     /// Returns the prefix of each rule: first those of the file, then the stored ones from oldest to newest.
     pub(crate) fn rule_prefixes(&self) -> Vec<String> {
-        self.current().rules.iter().map(|rule| rule.prefix.clone()).collect()
+        let rules = &self.current().rules.rules;
+        rules.iter().map(|rule| rule.prefix.clone()).collect()
     }
 
     /// Returns the identities whose last access token expires soon, earliest first.
     pub(crate) fn expiring_tokens(&self) -> BTreeSet<TokenExpiry> {
         let now = unix_seconds();
-        let rules = self.current();
+        let rules = &self.current().rules;
         rules
             .expiries
             .iter()
@@ -179,39 +218,59 @@ impl Access {
             .collect()
     }
 
-    fn current(&self) -> Guard<Arc<AccessRules>> {
+    fn current(&self) -> Guard<Arc<Enforced>> {
         self.current.load()
     }
 
     /// Identifies a client by the value of its header `authorization`.
     pub fn authenticate(self: &Arc<Self>, authorization: Option<&str>) -> Result<Caller, ApiError> {
-        let token = authorization.map(|value| self.current().find(value)).transpose()?;
+        let token = authorization.map(|value| self.find(value)).transpose()?;
         let identity = match &token {
             None => ANONYMOUS.into(),
-            Some(token) => self.current().identity(token)?,
+            Some(Credential::Stored(hash)) => self.current().rules.identity(hash)?,
+            Some(Credential::Jwt(jwt)) => {
+                jwt.check_expiry()?;
+                Arc::clone(&jwt.identity)
+            }
         };
         Ok(Caller(Some(Arc::new(Identified {
             access: Arc::clone(self),
             token,
             identity,
+            outlasts_jwt: false,
         }))))
     }
-}
 
-impl AccessRules {
-    /// Looks up the token in an `authorization` header, and returns its hash if it is known.
-    fn find(&self, authorization: &str) -> Result<String, ApiError> {
+    /// Looks up or verifies the token in an `authorization` header. Does not check its expiry.
+    fn find(&self, authorization: &str) -> Result<Credential, ApiError> {
+        let Enforced { rules, jwts } = &**self.current();
         let refused = |text| ApiError::new(ErrorReason::Unauthenticated, text);
         let token = header::after_scheme(authorization);
         let token = token.ok_or_else(|| refused("the authorization header must have the form `Bearer TOKEN`"))?;
         let unwrapped = header::unwrapped(token);
-        let known = [token, unwrapped]
-            .into_iter()
-            .map(hash)
-            .find(|hash| self.tokens.contains_key(hash));
-        known.ok_or_else(|| refused(header::explain_unknown(unwrapped)))
-    }
+        if is_jwt(unwrapped)
+            && let Some(jwt) = jwts.cached(unwrapped)
+        {
+            return Ok(Credential::Jwt(jwt));
+        }
 
+        // Order: a stored token can have the form of a JWT.
+        let mut hashes = [token, unwrapped].into_iter().map(hash);
+        if let Some(hash) = hashes.find(|hash| rules.tokens.contains_key(hash)) {
+            return Ok(Credential::Stored(hash));
+        }
+        if !is_jwt(unwrapped) {
+            return Err(refused(header::explain_unknown(unwrapped)));
+        }
+        match jwts.admit(unwrapped) {
+            Ok(jwt) => Ok(Credential::Jwt(jwt)),
+            Err(Rejection::Invalid(text)) => Err(ApiError::new(ErrorReason::Unauthenticated, text)),
+            Err(Rejection::UnknownKey { issuer, key_id }) => Err(self.reject_unknown_key(&issuer, &key_id)),
+        }
+    }
+}
+
+impl AccessRules {
     /// Returns the prefixes of the rules that give a client this permission.
     fn prefixes<'a>(&'a self, caller: &'a Identified, permission: Allowed) -> impl Iterator<Item = &'a str> + Clone {
         let applies = move |rule: &&Rule| {
@@ -252,7 +311,7 @@ pub struct Caller(Option<Arc<Identified>>);
 /// A client with an identity, and the rules that apply now.
 struct CurrentRules<'a> {
     caller: &'a Identified,
-    rules: Guard<Arc<AccessRules>>,
+    enforced: Guard<Arc<Enforced>>,
 }
 
 /// A permission or an action that a client has for all keys with a prefix.
@@ -262,11 +321,21 @@ pub(crate) struct PrefixPermission {
 }
 
 /// A client of a server that has an access file.
+#[derive(Clone)]
 struct Identified {
     access: Arc<Access>,
-    /// The hash of its token, or `None` if it is anonymous.
-    token: Option<String>,
+    /// `None` if it is anonymous.
+    token: Option<Credential>,
     identity: Arc<str>,
+    /// See [`Caller::as_holder`].
+    outlasts_jwt: bool,
+}
+
+#[derive(Clone)]
+enum Credential {
+    /// The hash of a token in the access file or the store.
+    Stored(String),
+    Jwt(Arc<Jwt>),
 }
 
 impl Identified {
@@ -324,11 +393,37 @@ impl Caller {
     /// was removed.
     fn current_rules(&self) -> Result<Option<CurrentRules<'_>>, ApiError> {
         let Some(caller) = &self.0 else { return Ok(None) };
-        let rules = caller.access.current();
-        if let Some(token) = &caller.token {
-            rules.identity(token)?;
+        let enforced = caller.access.current();
+        match &caller.token {
+            None => {}
+            Some(Credential::Stored(hash)) => drop(enforced.rules.identity(hash)?),
+            Some(Credential::Jwt(jwt)) => {
+                enforced.jwts.confirm(jwt)?;
+                if !caller.outlasts_jwt {
+                    jwt.check_expiry()?;
+                }
+            }
         }
-        Ok(Some(CurrentRules { caller, rules }))
+        Ok(Some(CurrentRules { caller, enforced }))
+    }
+
+    /// Returns this client with checks that ignore the expiry of its JWT. Use it only for the locks that an open stream
+    /// already has: the stream cannot present a new token, and would otherwise lose them while their holder works.
+    pub(crate) fn as_holder(&self) -> Self {
+        match &self.0 {
+            Some(caller) if self.jwt().is_some() => Self(Some(Arc::new(Identified {
+                outlasts_jwt: true,
+                ..Identified::clone(caller)
+            }))),
+            _ => self.clone(),
+        }
+    }
+
+    pub(crate) fn jwt(&self) -> Option<&Jwt> {
+        match &self.0.as_ref()?.token {
+            Some(Credential::Jwt(jwt)) => Some(jwt),
+            _ => None,
+        }
     }
 
     /// Checks if the client has a permission for all keys that start with `prefix`.
@@ -343,7 +438,9 @@ impl Caller {
     /// True if the client may acquire at least one key.
     pub(crate) fn may_acquire_any(&self) -> bool {
         match self.current_rules() {
-            Ok(Some(CurrentRules { caller, rules })) => rules.prefixes(caller, Allowed::Acquire).next().is_some(),
+            Ok(Some(CurrentRules { caller, enforced })) => {
+                enforced.rules.prefixes(caller, Allowed::Acquire).next().is_some()
+            }
             Ok(None) => true,
             Err(_) => false,
         }
@@ -352,10 +449,10 @@ impl Caller {
     /// Returns the prefixes of the keys that start with `prefix` and that the client may inspect. They can overlap.
     /// Fails like [`check`](Self::check) if there are none.
     pub(crate) fn inspectable_below(&self, prefix: &str) -> Result<Vec<String>, ApiError> {
-        let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
+        let Some(CurrentRules { caller, enforced }) = self.current_rules()? else {
             return Ok(vec![prefix.to_owned()]);
         };
-        let allowed = rules.prefixes(caller, Allowed::Inspect);
+        let allowed = enforced.rules.prefixes(caller, Allowed::Inspect);
         let mut found = Vec::new();
         for start in allowed.clone() {
             if prefix.starts_with(start) {
@@ -401,13 +498,13 @@ impl Caller {
                 prefix: String::new(),
             }];
         }
-        let Ok(Some(CurrentRules { caller, rules })) = self.current_rules() else {
+        let Ok(Some(CurrentRules { caller, enforced })) = self.current_rules() else {
             return Vec::new();
         };
 
         let mut found = Vec::new();
         let mut add = |name: &'static str, allowed: Allowed| {
-            let prefixes = BTreeSet::from_iter(rules.prefixes(caller, allowed));
+            let prefixes = BTreeSet::from_iter(enforced.rules.prefixes(caller, allowed));
             for prefix in prefixes.into_iter().take(PREFIXES_MAX) {
                 let prefix = prefix.to_owned();
                 found.push(PrefixPermission { name, prefix });
@@ -434,10 +531,10 @@ impl Caller {
     /// Checks that a rule gives the client the permission for all keys with the prefix. The error names the prefixes
     /// that are allowed.
     fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), ApiError> {
-        let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
+        let Some(CurrentRules { caller, enforced }) = self.current_rules()? else {
             return Ok(());
         };
-        let allowed = rules.prefixes(caller, permission);
+        let allowed = enforced.rules.prefixes(caller, permission);
         if allowed.clone().any(|allowed| prefix.starts_with(allowed)) {
             return Ok(());
         }

@@ -1,12 +1,14 @@
 //! Permissions, rules, and sets of tokens and rules, whether they come from the access file or from the store.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
 
 use super::digest;
 use super::expiry::{self, Token, TokenExpiry};
+use super::jwt::issuers::Issuer;
 
 /// The identity of clients without a token.
 pub(super) const ANONYMOUS: &str = "anonymous";
@@ -116,6 +118,8 @@ pub(super) struct AccessRules {
     /// By the hash of the token. The duration of a search reveals nothing about the token itself.
     pub(super) tokens: HashMap<String, Token>,
     pub(super) rules: Vec<Rule>,
+    /// Only a file has these.
+    pub(super) issuers: Vec<Arc<Issuer>>,
     /// The expiries that the server warns about in advance.
     pub(super) expiries: BTreeSet<TokenExpiry>,
     /// Equal for files that have the same tokens and permissions.
@@ -124,15 +128,26 @@ pub(super) struct AccessRules {
 
 impl AccessRules {
     pub(super) fn new(tokens: HashMap<String, Token>, rules: Vec<Rule>) -> Self {
+        Self::with_issuers(tokens, rules, Vec::new())
+    }
+
+    pub(super) fn with_issuers(tokens: HashMap<String, Token>, rules: Vec<Rule>, issuers: Vec<Arc<Issuer>>) -> Self {
         Self {
-            digest: digest::of(&tokens, &rules),
+            digest: digest::of(&tokens, &rules, &issuers),
             expiries: expiry::needing_notice(tokens.values()),
             tokens,
             rules,
+            issuers,
         }
     }
 
-    /// Returns the entries that `other` lacks.
+    /// Returns true if a JWT can have this identity.
+    pub(super) fn has_workload(&self, identity: &str) -> bool {
+        let mut workloads = self.issuers.iter().flat_map(|issuer| &issuer.workloads);
+        workloads.any(|workload| *workload.identity == *identity)
+    }
+
+    /// Returns the tokens and rules that `other` lacks.
     pub(super) fn without(&self, other: &Self) -> Self {
         let mut tokens = self.tokens.clone();
         tokens.retain(|hash, _| !other.tokens.contains_key(hash));

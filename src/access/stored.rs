@@ -89,7 +89,7 @@ impl StoredEntries {
         let mut kept = file.without(&self.removed_from(file));
         kept.tokens.extend(self.tokens.clone());
         kept.rules.extend(self.rules.iter().cloned());
-        AccessRules::new(kept.tokens, kept.rules)
+        AccessRules::with_issuers(kept.tokens, kept.rules, file.issuers.clone())
     }
 
     /// Applies a change made at the Unix time `now` on the server that has `file`. Removing an entry that is only in the

@@ -1,15 +1,15 @@
 //! Checks that an open stream still has the token and the permission with which it was opened.
 //!
 //! The permission is only rechecked after the rules have changed, so a large number of rules does not slow a stream
-//! down.
+//! down. A stream with locks outlasts the expiry of its JWT, but a watch does not.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-use super::{AccessRules, Caller, CurrentRules, Permission};
-use crate::status::ApiError;
+use super::{Caller, CurrentRules, Enforced, Permission};
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::Clock;
 
 /// The interval at which a stream is checked while it has nothing to send.
@@ -22,15 +22,15 @@ pub(crate) struct StreamAccess {
     /// The stream needs the permission for all keys that begin with one of these.
     prefixes: Vec<Arc<str>>,
     /// The latest version of the rules that is known to grant the permission for all `prefixes`.
-    checked: Option<Arc<AccessRules>>,
+    checked: Option<Arc<Enforced>>,
     clock: Clock,
     next_check: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl StreamAccess {
-    pub(crate) fn new(caller: Caller, permission: Permission, prefix: Option<Arc<str>>, clock: Clock) -> Self {
+    pub(crate) fn new(caller: &Caller, permission: Permission, prefix: Option<Arc<str>>, clock: Clock) -> Self {
         Self {
-            caller,
+            caller: caller.as_holder(),
             permission,
             prefixes: prefix.into_iter().collect(),
             checked: None,
@@ -46,8 +46,8 @@ impl StreamAccess {
             return;
         }
         let Some(caller) = &self.caller.0 else { return };
-        let rules = caller.access.current();
-        let allowed = rules.prefixes(caller, self.permission.into());
+        let enforced = caller.access.current();
+        let allowed = enforced.rules.prefixes(caller, self.permission.into());
         let longest = allowed
             .filter(|prefix| key.starts_with(prefix))
             .max_by_key(|prefix| prefix.len());
@@ -62,14 +62,19 @@ impl StreamAccess {
 
     /// Fails if the token or the permission is gone. Otherwise, the task is woken for the next check.
     pub(crate) fn check(&mut self, context: &mut Context<'_>) -> Result<(), ApiError> {
-        let Some(CurrentRules { rules, .. }) = self.caller.current_rules()? else {
+        let Some(CurrentRules { enforced, .. }) = self.caller.current_rules()? else {
             return Ok(());
         };
-        if self.checked.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &rules)) {
+        if self.permission != Permission::Acquire && self.caller.jwt().is_some_and(|jwt| jwt.check_expiry().is_err()) {
+            // Retryable, so that the client resumes its watch with its current token.
+            let text = "the stream was closed because its JWT has expired; reopen it with a new token";
+            return Err(ApiError::new(ErrorReason::RulesChanged, text));
+        }
+        if self.checked.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &enforced)) {
             for prefix in &self.prefixes {
                 self.caller.check(self.permission, prefix)?;
             }
-            self.checked = Some(Arc::clone(&rules));
+            self.checked = Some(Arc::clone(&enforced));
         }
         // A timer that has expired is replaced, and the new one is polled, too, so that it wakes the task.
         let clock = self.clock;

@@ -105,6 +105,7 @@ impl Server {
             // Order: the prefixes must be known before a takeover recovers the failed runs.
             let telemetry = Arc::clone(&telemetry);
             telemetry.follow_access(&access);
+            store.info().settings.share_keys(access.clone());
             store.info().settings.follow_access(move |stored| {
                 access.set_stored(stored);
                 telemetry.follow_access(&access);
@@ -425,7 +426,7 @@ impl Server {
 
         let reload_access = async {
             if let Some(access) = &self.access {
-                access.reload_changes(clock).await;
+                tokio::join!(access.reload_changes(clock), access.refresh_keys(clock));
             }
         };
         let report_access = async {
@@ -506,6 +507,8 @@ impl Server {
             self.service.set_reload_problem("certificate", problem);
             let problem = self.access.as_deref().and_then(Access::reload_problem);
             self.service.set_reload_problem("access file", problem);
+            let keys = self.access.as_deref().map_or(Ok(()), Access::check_keys);
+            self.service.maintenance().record(MaintenanceTask::IssuerKeys, keys);
 
             let tokens = self.access.as_deref().map(Access::expiring_tokens).unwrap_or_default();
             self.service.set_token_expiry(tokens.first().map(|token| token.expires));

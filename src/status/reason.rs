@@ -97,7 +97,8 @@ reasons! {
     TooManyJobIds, "TOO_MANY_JOB_IDS", ResourceExhausted, "The server has no room for another `once` ID.";
     AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, "The keys are already frozen by another operator or for another reason.";
     WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, "The new freeze would expire before the existing one.";
-    RulesChanged, "RULES_CHANGED", Unavailable, "The session was closed because its client has lost a permission.";
+    RulesChanged, "RULES_CHANGED", Unavailable, "The stream was closed because its client has lost a permission, or a watcher's JWT has expired.";
+    SigningKeyUnknown, "SIGNING_KEY_UNKNOWN", Unavailable, "The server has not fetched the key that signed the JWT yet.";
     AccessChanged, "ACCESS_CHANGED", FailedPrecondition, "The tokens or rules have changed since they were read.";
     LeftOut, "LEFT_OUT", Aborted, "The call depends on a lock request that was not granted immediately.";
 }
@@ -109,7 +110,7 @@ impl ErrorReason {
         match self {
             Self::Draining => Some(Duration::from_secs(1)),
             Self::NotActive => Some(Duration::from_millis(400)),
-            Self::StoreUnavailable | Self::RulesChanged => Some(Duration::from_millis(250)),
+            Self::StoreUnavailable | Self::RulesChanged | Self::SigningKeyUnknown => Some(Duration::from_millis(250)),
             Self::ShardBusy | Self::PrefixMoving | Self::LockInDoubt => Some(Duration::from_millis(500)),
             Self::StoreFull => Some(Duration::from_secs(5)),
             _ => None,

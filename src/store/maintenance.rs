@@ -14,6 +14,7 @@ pub(crate) enum MaintenanceTask {
     ReplicationCheck,
     TestLogin,
     AuditLog,
+    IssuerKeys,
     StoreFiles,
     PartitionAssignment,
     JobRecordTransfer,
@@ -25,7 +26,7 @@ impl MaintenanceTask {
     /// many times during a short outage.
     fn failures_max(self) -> u32 {
         match self {
-            Self::AuditLog | Self::StoreFiles | Self::TestLogin => 1,
+            Self::AuditLog | Self::IssuerKeys | Self::StoreFiles | Self::TestLogin => 1,
             Self::JournalTrim => 3,
             Self::EtcdCompaction | Self::ReplicationCheck | Self::JobRecordTransfer => 10,
             Self::PartitionAssignment | Self::DefinitionTransfer => 20,
@@ -57,6 +58,11 @@ impl MaintenanceTask {
                 "The audit log is not writable, so operator actions such as revoke and backup are rejected. Check the \
                  file's permissions and the free disk space. After a failed write, this warning stays until the next \
                  operator action."
+            }
+            Self::IssuerKeys => {
+                "Fetching a JWT issuer's signing keys failed. Tokens signed with a known key still work, but those with \
+                 a new key are rejected. Check that this server can reach the issuer, and check its [[issuer]] entry \
+                 in the access file."
             }
             Self::StoreFiles => {
                 "The store's files were deleted, so all locks and job records will be lost when this server stops. Do \

@@ -34,6 +34,7 @@ pub(crate) use failover::{OpenStream, Successor};
 pub use journal::JournalStore;
 pub use logins::Logins;
 pub use memory::MemoryStore;
+pub(crate) use settings::IssuerKeys;
 pub use settings::StoredAccess;
 pub(crate) use shard_records::shrink_if_sparse;
 pub use sizes::change_bytes;

@@ -39,6 +39,22 @@ struct PublishedAccess {
 
 type AccessFollower = Box<dyn Fn(&StoredAccess) + Send>;
 
+/// The signing keys of the JWT issuers that a server trusts, in an encoding of its choice.
+pub(crate) trait IssuerKeys: Send + Sync {
+    /// Adopts the stored keys that are not older than the server's own.
+    fn merge_stored(&self, content: &str);
+
+    /// Returns what the store should contain while this server is active.
+    fn to_store(&self) -> String;
+}
+
+#[derive(Default)]
+struct PublishedKeys {
+    /// As last read from the journal.
+    content: String,
+    server: Option<Arc<dyn IssuerKeys>>,
+}
+
 /// The settings that a server shares with its store. The memory store persists none of them.
 #[derive(Default)]
 pub struct StoredSettings {
@@ -47,6 +63,7 @@ pub struct StoredSettings {
     /// True while this standby's digest differs from the active server's.
     pub(super) access_differs: AtomicBool,
     access: Mutex<PublishedAccess>,
+    keys: Mutex<PublishedKeys>,
     /// The monitored jobs in this server's configuration. `None` until the server reports them.
     pub(super) configured_jobs: Mutex<Option<ListingTimes>>,
     /// The monitored jobs in the journal.
@@ -95,6 +112,31 @@ impl StoredSettings {
             follower(access);
         }
         published.latest = Some(access.clone());
+    }
+
+    /// Keeps the server's keys and the stored ones in sync from now on.
+    ///
+    /// Order: the server gets the stored keys before it is asked for its own, so a restart cannot erase them.
+    pub(crate) fn share_keys(&self, server: Arc<dyn IssuerKeys>) {
+        let mut published = self.keys.lock();
+        server.merge_stored(&published.content);
+        published.server = Some(server);
+    }
+
+    pub(super) fn publish_keys(&self, content: &str) {
+        let mut published = self.keys.lock();
+        if published.content == content {
+            return;
+        }
+        content.clone_into(&mut published.content);
+        if let Some(server) = &published.server {
+            server.merge_stored(content);
+        }
+    }
+
+    /// Returns `None` if the server has no access file, or has not loaded it yet.
+    pub(super) fn keys_to_store(&self) -> Option<String> {
+        Some(self.keys.lock().server.as_ref()?.to_store())
     }
 
     /// Returns true if this standby enforces other tokens or rules than the active server.

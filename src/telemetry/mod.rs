@@ -17,6 +17,7 @@ mod slow_log;
 pub(crate) mod statistics;
 pub(crate) mod warning_log;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason};
 use crate::store::roster::ServerState;
 use crate::sync::{AtomicU64, DashMap, Mutex, Ordering};
+use crate::system::clock::unix_seconds;
 use activity::{Activity, Counts};
 use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
 pub use labels::{Renewal, Rpc, SessionCall};
@@ -123,6 +125,8 @@ pub struct Telemetry {
     slow_log: SlowLog,
     refusal_summary: RefusalSummary,
     shard_outage: ShardOutage,
+    /// When the keys of each JWT issuer were fetched, as a Unix time in seconds.
+    key_fetch_times: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Telemetry {
@@ -175,6 +179,7 @@ impl Telemetry {
             denials_log: LogLimit::default(),
             slow_log: SlowLog::new(clock, config),
             refusal_summary: RefusalSummary::default(),
+            key_fetch_times: Mutex::default(),
             shard_outage: ShardOutage::default(),
             recorder,
         })
@@ -185,9 +190,11 @@ impl Telemetry {
         self.prefixes.configure(&self.recorder, config);
     }
 
-    /// Monitors the prefixes of the current access rules, if that is enabled. Call this after they may have changed.
+    /// Monitors the prefixes of the current access rules, if that is enabled, and the age of the issuers' keys. Call
+    /// this after they may have changed.
     pub(crate) fn follow_access(&self, access: &Access) {
         self.prefixes.follow_access(&self.recorder, access);
+        *self.key_fetch_times.lock() = access.key_fetch_times();
     }
 
     /// Returns the current time, as the start for [`record_request`](Self::record_request) and
@@ -406,6 +413,10 @@ impl Telemetry {
         }
         if let Some(expiry) = service.certificate_expiry() {
             recorder.gauge(&names::CERTIFICATE_EXPIRY, &[]).set(expiry as f64);
+        }
+        for (issuer, fetched) in &*self.key_fetch_times.lock() {
+            let age = unix_seconds().saturating_sub(*fetched);
+            recorder.gauge(&names::ISSUER_KEYS_AGE, &[issuer]).set(gauge_value(age));
         }
 
         if service.active_for().is_some() {

@@ -190,6 +190,9 @@ metrics! {
          access_differs, grants_paused, reload_failed, maintenance_failed, transaction_pooler.";
     CERTIFICATE_EXPIRY = Gauge, "ticketlock_certificate_expiry_timestamp_seconds", [],
         "Unix time of the earliest expiry among the certificates in tls-cert. Absent without TLS.";
+    ISSUER_KEYS_AGE = Gauge, "ticketlock_issuer_keys_age_seconds", ["issuer"],
+        "Time since the signing keys of this JWT issuer were fetched, normally at most 10 minutes. Absent until the \
+         server has keys for it.";
     ACTIVE = Gauge, "ticketlock_active", [],
         "1 if this server is active, 0 if it is a standby. Always 1 if the store is not shared.";
     STANDBY_READY = Gauge, "ticketlock_standby_ready", ["standby"],

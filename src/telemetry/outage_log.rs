@@ -12,12 +12,13 @@ use crate::sync::Mutex;
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// The reasons that are summarized. They are expected in bulk on a standby, and during a shutdown, a store outage or a
 /// grant pause.
-const SUMMARIZED: [ErrorReason; 5] = [
+const SUMMARIZED: [ErrorReason; 6] = [
     ErrorReason::NotActive,
     ErrorReason::Draining,
     ErrorReason::StoreUnavailable,
     ErrorReason::StoreFull,
     ErrorReason::LockInDoubt,
+    ErrorReason::SigningKeyUnknown,
 ];
 
 /// Logs the first rejection for each summarized reason at once, and then a count per interval.

@@ -43,6 +43,7 @@ const TESTS: &str = concat!(
 /// The reasons that these tests do not cause: `access` tests authentication,
 /// `service_faults` tests `Bug`, `src/grpc/net/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
 /// `long` tests the reasons of partitions, `cli` tests `PoolInUse`, and `stores` causes `LockInDoubt`.
+/// `tests/python/identities` tests `SigningKeyUnknown`.
 const UNTESTED: &[ErrorReason] = &[
     ErrorReason::Bug,
     ErrorReason::NotActive,
@@ -52,6 +53,7 @@ const UNTESTED: &[ErrorReason] = &[
     ErrorReason::PrefixMoving,
     ErrorReason::PoolInUse,
     ErrorReason::LockInDoubt,
+    ErrorReason::SigningKeyUnknown,
 ];
 
 /// Goal: no reason is without a test that causes it.

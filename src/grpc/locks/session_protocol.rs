@@ -112,7 +112,7 @@ impl Protocol {
         if failure.reason() != ErrorReason::PermissionDenied {
             return Err(self.stream.deny(failure));
         }
-        if self.session.holding() + self.session.waiting() > 0 {
+        if self.has_locks() {
             return Err(self.stream.deny(ApiError::rules_changed(&failure)));
         }
         // The session has no held or waiting locks, so it no longer needs permission for the keys it used earlier.
@@ -147,7 +147,7 @@ impl Protocol {
         Ok(())
     }
 
-    /// Executes a call. Only an invalid id is an error, which ends the session.
+    /// Executes a call. An error ends the session.
     pub(super) fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), ApiError> {
         if call.id == 0 || self.session.has_lock(call.id) {
             let problem = format!("expected an unused, nonzero ID, got {}", call.id);
@@ -171,9 +171,26 @@ impl Protocol {
             });
         }
         if let Err(error) = self.execute_call(call.id, call.call.as_mut(), limits) {
+            // A session whose token has expired is only useful for its locks. Ending it makes the client reconnect with
+            // its current token.
+            if error.reason() == ErrorReason::Unauthenticated && !self.has_locks() {
+                return Err(error);
+            }
             self.send_error(call.id, error);
         }
         Ok(())
+    }
+
+    fn has_locks(&self) -> bool {
+        self.session.holding() + self.session.waiting() > 0
+    }
+
+    /// Returns the caller for unlocks and renewals, which outlast its JWT while the session has locks.
+    fn holder(&self) -> &Caller {
+        match &self.stream.access {
+            Some(access) if self.has_locks() => &access.caller,
+            _ => &self.caller,
+        }
     }
 
     /// Validates `Hello`, keeps its content for the calls of the session, and responds with `Welcome`.
@@ -241,13 +258,13 @@ impl Protocol {
                     ));
                 }
                 let unlock = requests::take_unlock(owner, request, limits)?;
-                calls::admit_unlock(&self.service, &self.caller, &unlock)?;
+                calls::admit_unlock(&self.service, self.holder(), &unlock)?;
                 self.session.unlock(id, unlock);
             }
 
             Some(Call::Renew(item)) => {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
-                calls::admit_renewal(&self.service, &self.caller, &renewal)?;
+                calls::admit_renewal(&self.service, self.holder(), &renewal)?;
                 match renewal {
                     requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
                     requests::ValidatedRenewal::InvalidTtl => {

@@ -134,7 +134,7 @@ impl CountedStream {
         self.access = if caller.is_unrestricted() {
             None
         } else {
-            let access = StreamAccess::new(caller.clone(), permission, prefix.cloned(), self.connection.clock());
+            let access = StreamAccess::new(caller, permission, prefix.cloned(), self.connection.clock());
             Some(Box::new(access))
         };
     }

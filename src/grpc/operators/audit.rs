@@ -72,8 +72,7 @@ impl AuditLog {
             Some(RequestConnection(connection)) => connection.address(),
             None => "unknown",
         };
-        let identity = request.extensions().get().and_then(Caller::identity);
-        self.start_as(client, identity, operation, details)
+        self.start_as(client, request.extensions().get(), operation, details)
     }
 
     /// As [`start`](Self::start), for an operation that the server performs itself.
@@ -84,14 +83,17 @@ impl AuditLog {
     fn start_as(
         &self,
         client: &str,
-        identity: Option<&str>,
+        caller: Option<&Caller>,
         operation: &str,
         details: Value,
     ) -> Result<AuditedOperation<'_>, ApiError> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut record = json!({ "number": number, "operation": operation, "client": client, "request": details });
-        if let (Some(identity), Some(fields)) = (identity, record.as_object_mut()) {
+        if let (Some(identity), Some(fields)) = (caller.and_then(Caller::identity), record.as_object_mut()) {
             fields.insert("identity".to_owned(), identity.into());
+            if let Some(jwt) = caller.and_then(Caller::jwt) {
+                fields.insert("jwt".to_owned(), json!({ "iss": jwt.issuer, "sub": jwt.subject }));
+            }
         }
         self.write(record).map_err(|error| {
             let text =

@@ -11,6 +11,7 @@ use super::access_record::AccessRecord;
 use super::driver::DriverError;
 use super::entry::{EntryHeader, EntryId, WriterState, verify_checksum};
 use super::job_list::JobList;
+use super::key_record::KeyRecord;
 use super::record_format::{StartTimes, Unreadable, decode_change};
 
 /// A decoded part of an entry. Each entry yields a `Start`, then its changes in order, and then an `End`.
@@ -31,6 +32,7 @@ pub(super) enum EntryPart {
     },
     Jobs(JobList),
     Access(AccessRecord),
+    Keys(KeyRecord),
     End {
         /// The encoded size of the whole entry.
         bytes: usize,
@@ -84,6 +86,8 @@ pub(super) fn decode_entry(entry: &[u8], mut emit: impl FnMut(EntryPart)) -> Res
             emit(EntryPart::Jobs(jobs));
         } else if let Some(access) = AccessRecord::decode(number, encoded)? {
             emit(EntryPart::Access(access));
+        } else if let Some(keys) = KeyRecord::decode(number, encoded)? {
+            emit(EntryPart::Keys(keys));
         }
     }
 

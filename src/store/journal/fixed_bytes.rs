@@ -23,6 +23,7 @@ use super::access_record::AccessRecord;
 use super::encode::{EncodedChanges, encode_change};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, UnsyncedMarker, WriterState, check_entry};
 use super::job_list::JobList;
+use super::key_record::KeyRecord;
 use super::record_format::{StartTimes, decode_change};
 use crate::store::StoredAccess;
 
@@ -528,6 +529,21 @@ fn the_stored_invitations() {
 
     let decoded = AccessRecord::decode(1, &written).expect("a readable change");
     assert_eq!(decoded.map(|record| record.value), Some(access));
+}
+
+#[test]
+fn the_issuer_keys() {
+    let mut record = KeyRecord {
+        content: "{}".to_owned(),
+        ..KeyRecord::default()
+    };
+    let mut written = Vec::new();
+    record.write(1, &mut written);
+    check_written("issuer-keys", &written);
+    assert_eq!(decode_change(&mut written.as_slice()), Ok(None));
+
+    let decoded = KeyRecord::decode(1, &written).expect("a readable change");
+    assert_eq!(decoded.map(|decoded| decoded.content), Some(record.content));
 }
 
 #[test]

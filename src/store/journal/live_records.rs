@@ -16,6 +16,7 @@ use super::decode::EntryPart;
 use super::encode::{EncodedChanges, encode_change};
 use super::entry::{DOUBT_ENDED, EntryHeader};
 use super::job_list::JobList;
+use super::key_record::KeyRecord;
 use super::offload::offload;
 use super::record_format::{StartTimes, period_to_wire};
 use crate::store::settings::StoredAccess;
@@ -74,6 +75,7 @@ pub(super) struct LiveRecords {
     uncommitted_grants: Vec<(u32, TicketId)>,
     pub(super) jobs: JobList,
     pub(super) access: AccessRecord,
+    pub(super) keys: KeyRecord,
 }
 
 impl LiveRecords {
@@ -99,6 +101,7 @@ impl LiveRecords {
             uncommitted_grants: Vec::new(),
             jobs: JobList::default(),
             access: AccessRecord::default(),
+            keys: KeyRecord::default(),
         }
     }
 
@@ -143,6 +146,7 @@ impl LiveRecords {
             }
             EntryPart::Jobs(jobs) => self.jobs = jobs,
             EntryPart::Access(access) => self.access = access,
+            EntryPart::Keys(keys) => self.keys = keys,
             EntryPart::End { bytes } => self.finish_entry(bytes),
         }
     }
@@ -166,6 +170,9 @@ impl LiveRecords {
         if self.access.entry < low {
             self.access = AccessRecord::default();
         }
+        if self.keys.entry < low {
+            self.keys = KeyRecord::default();
+        }
     }
 
     /// Describes the first difference from `cold`, which has replayed only the entries from its `low` on.
@@ -175,10 +182,11 @@ impl LiveRecords {
             let times = (live.unix_seconds, live.active_time);
             let pause = (live.pause_end, live.is_restore_pause);
             format!(
-                "low {}, sizes {sizes:?}, times {times:?}, pause {pause:?}, {:?}, {:?}",
+                "low {}, sizes {sizes:?}, times {times:?}, pause {pause:?}, {:?}, {:?}, {:?}",
                 live.low(),
                 live.jobs,
-                live.access
+                live.access,
+                live.keys
             )
         };
         for (shard, (own, cold)) in self.shards.iter().zip(cold.shards.iter()).enumerate() {
@@ -344,10 +352,17 @@ impl LiveRecords {
         {
             self.access.write(current.number, entry);
         }
+        if self.keys.entry < self.low()
+            && !self.keys.content.is_empty()
+            && let Some(current) = self.entries.back()
+        {
+            self.keys.write(current.number, entry);
+        }
     }
 
     fn needs_compaction(&self) -> bool {
-        self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes + self.access.bytes) + GARBAGE_BYTES_MAX
+        let settings_bytes = self.jobs.bytes + self.access.bytes + self.keys.bytes;
+        self.journal_bytes > 2 * (self.live_bytes + settings_bytes) + GARBAGE_BYTES_MAX
     }
 
     /// Discards the current entry, which must be empty.

@@ -204,7 +204,16 @@ pub(super) struct WireChange {
     /// Written with the no-op kind `DeleteEnd(0)`, like `put_run`.
     #[prost(message, optional, boxed, tag = "22")]
     pub(super) put_unlock: Option<Box<WireUnlock>>,
-    // Tags 23 and 24 are reserved for `WireJobListChange` and `WireAccessChange`.
+    // Tags 23 to 25 are reserved for `WireJobListChange`, `WireAccessChange` and `WireKeysChange`.
+}
+
+/// The change that stores the keys of JWT issuers. When decoded as a [`WireChange`], it is the no-op `DeleteEnd(0)`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireKeysChange {
+    #[prost(uint64, optional, tag = "6")]
+    pub(super) delete_end: Option<u64>,
+    #[prost(string, optional, tag = "25")]
+    pub(super) keys: Option<String>,
 }
 
 /// The change that stores invitations and removals. When decoded as a [`WireChange`], it is the no-op `DeleteEnd(0)`.

@@ -34,6 +34,7 @@ mod entry;
 mod fork;
 mod inbox;
 mod job_list;
+mod key_record;
 mod live_records;
 mod messages;
 mod offload;

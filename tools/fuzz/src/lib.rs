@@ -63,3 +63,11 @@ pub fn configuration(bytes: &[u8]) {
 pub fn invitations(bytes: &[u8]) {
     invitations::run(bytes);
 }
+
+/// Invariant: no forged token is admitted, claims match an entry only exactly, and no valid entry admits everybody.
+///
+/// # Panics
+/// Panics if the invariant is violated.
+pub fn jwts(bytes: &[u8]) {
+    ticketlock::internals::access::fuzz_jwt(bytes);
+}

@@ -50,6 +50,12 @@ fn invitations() {
     replay("invitations", ticketlock_fuzz::invitations);
 }
 
+/// Goal: no input violates the invariants of workload identities.
+#[test]
+fn jwts() {
+    replay("jwts", ticketlock_fuzz::jwts);
+}
+
 fn replay(target: &str, run: fn(&[u8])) {
     let seed = seed();
     eprintln!("{target}: seed {seed}");

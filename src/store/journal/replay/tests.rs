@@ -165,6 +165,10 @@ fn random_journal(rng: &mut Rng) -> (Journal, LiveRecords) {
         if rng.u8(..10) == 0 && live.jobs.update(&[(format!("job-{number}"), number)].into()) {
             live.jobs.write(number, &mut changes);
         }
+        if number % 37 == 3 {
+            live.keys.content = "k".repeat(number as usize % 3);
+            live.keys.write(number, &mut changes);
+        }
         live.compact(&mut changes);
 
         header.low = live.low();
@@ -233,6 +237,7 @@ fn an_intact_journal_yields_the_records_of_its_writer() {
         let loaded = check(seed, &journal).expect("an intact journal");
 
         assert_eq!(loaded.jobs.times, written.jobs.times, "seed {seed}");
+        assert_eq!(loaded.keys.content, written.keys.content, "seed {seed}");
         for shard in 0..SHARDS {
             let records = |live: &LiveRecords| format!("{:?}", live.records(shard));
             assert!(records(&loaded) == records(&written), "seed {seed}, shard {shard}");

@@ -2,6 +2,7 @@
 
 mod configuration;
 mod invitations;
+mod jwts;
 mod records;
 mod requests;
 
@@ -14,6 +15,7 @@ pub fn files() -> Vec<(PathBuf, Vec<u8>)> {
         ("requests", requests::seeds()),
         ("configuration", configuration::seeds()),
         ("invitations", invitations::seeds()),
+        ("jwts", jwts::seeds()),
     ];
     let files = targets.into_iter().flat_map(|(target, seeds)| {
         let folder = Path::new("corpus").join(target);

@@ -327,6 +327,7 @@ impl<D: JournalDriver> Active<D> {
         if has_heartbeat {
             self.add_heartbeat(active_time);
             self.add_job_list(id.number);
+            self.add_issuer_keys(id.number);
         }
         let mut replies = Vec::with_capacity(requests.len());
         for request in requests.drain(..) {
@@ -409,6 +410,17 @@ impl<D: JournalDriver> Active<D> {
                 .stored_jobs
                 .lock()
                 .clone_from(&self.live.jobs.times);
+            self.needs_sync = true;
+        }
+    }
+
+    /// Adds the issuers' keys to the current entry if the server's differ from the stored ones.
+    fn add_issuer_keys(&mut self, number: u64) {
+        if let Some(content) = self.writer.settings.keys_to_store()
+            && content != self.live.keys.content
+        {
+            self.live.keys.content = content;
+            self.live.keys.write(number, &mut self.changes);
             self.needs_sync = true;
         }
     }

@@ -88,6 +88,7 @@ impl<D: JournalDriver> Tail<D> {
                 self.failures = 0;
                 self.report_ready_until(started.after(READY_TIME));
                 if let Some((live, _)) = self.replay.copy().await {
+                    self.settings.publish_keys(&live.keys.content);
                     self.settings.publish_access(&live.access.value);
                 }
             } else {

@@ -192,6 +192,7 @@ impl<D: JournalDriver> Standby<D> {
         let is_take_over = writer.driver.is_shared() && follows_another;
         writer.status.active.is_take_over.store(is_take_over, Ordering::SeqCst);
         writer.settings.stored_jobs.lock().clone_from(&live.jobs.times);
+        writer.settings.publish_keys(&live.keys.content);
         writer.settings.publish_access(&live.access.value);
         writer.settings.access_differs.store(false, Ordering::Relaxed);
 

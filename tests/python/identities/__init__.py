@@ -1,0 +1,1 @@
+"""Tests of workload identities: clients that authenticate with a JWT."""
