@@ -341,7 +341,7 @@ case $goal in
   kubernetes)
     conda kubernetes kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2
     conda helm3 kubernetes-helm=3.19
-    need git:git openssl:openssl
+    need git:git openssl:openssl faketime:faketime
     servers
     python scripts/requirements.txt
     ;;
@@ -352,6 +352,7 @@ case $goal in
     need git:git ip:iproute2 openssl:openssl rsync:rsync
     toolchain node
     node_packages tests/pipelines
+    node_packages tests/python
     python tests/python/requirements.txt
     ;;
   action)

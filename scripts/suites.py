@@ -246,6 +246,7 @@ SUITES = {
             "tests/pipelines/action.py",
             "tests/pipelines/test_action_bundle.py",
             "tests/pipelines/compose.py",
+            "tests/pipelines/id_tokens.py",
             "tests/pipelines/template.py",
             "tests/pipelines/same_meaning.py",
         ],
@@ -271,7 +272,7 @@ SUITES = {
     ),
     "kubernetes": Suite(
         needs=["kubernetes"],
-        python=["*/chart/releases.py"],
+        python=["*/chart/releases.py", "*/chart/service_accounts.py"],
         variables={
             "KUBECTL_BIN": TOOLS / "kubernetes/bin/kubectl",
             "KUBE_APISERVER_BIN": TOOLS / "kubernetes/bin/kube-apiserver",

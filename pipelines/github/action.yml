@@ -16,12 +16,16 @@ name: Ticketlock
 description: Acquires a lock, holds it for the remaining steps, and releases it with the job's outcome.
 
 inputs:
+  audience:
+    description: >-
+      Authenticates with the job's own OIDC token, for this audience, instead of a stored secret. Use the `audience` in the server's access
+      file. The job needs the `id-token: write` permission.
   invitation:
     description: An invitation from `ticketlock invite`, used instead of `endpoint`, `token` and `ca`. Store it as a secret.
   endpoint:
     description: The server's URL, or a comma-separated list of URLs. Required unless `invitation` is set.
   token:
-    description: The access token, if the server requires one. Store it as a secret.
+    description: The access token, if the server requires one and `audience` is not set. Store it as a secret.
   ca:
     description: The CA certificates to trust, as PEM text. Defaults to the runner's trusted CAs.
   key:

@@ -60,6 +60,8 @@ class Changes:
     is_guarded: bool = False
     # The action takes this lock, too, in a second step.
     second_key: str | None = None
+    # The job uses its own token, as the guides recommend, instead of the invitation that they describe last.
+    uses_id_token: bool = False
 
 
 class Cases(ProjectTest):

@@ -1,6 +1,7 @@
 """Runs the workflow of docs/guides/github.md with `act`, or with the model of GitHub's runner."""
 
 import json
+import re
 import shutil
 import signal
 import sys
@@ -17,6 +18,9 @@ ACTION = ROOT / "pipelines/github"
 ONE_JOB, ROLLBACK_STEPS, GUARDED_STEPS = blocks(GITHUB_PAGE, "yaml")
 (ROLLBACK,) = yaml.safe_load(ROLLBACK_STEPS)
 (SEVERAL_JOBS,) = blocks(SEVERAL_JOBS_PAGE, "yaml", "On GitHub")
+(INVITATION_INPUT,) = re.findall(
+    "`(invitation: .*?)`", (ROOT / GITHUB_PAGE).read_text()
+)
 # Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.
 CHECKOUT = """
 inputs:
@@ -40,6 +44,11 @@ def workflow_with(changes: Changes) -> dict[str, Any]:
     if changes.is_guarded:
         job["steps"][1:] = yaml.safe_load(GUARDED_STEPS)
     checkout, lock, _, deploy = job["steps"]
+    if not changes.uses_id_token:
+        del job["permissions"]["id-token"]
+        for name in "endpoint", "ca", "audience":
+            del lock["with"][name]
+        lock["with"].update(yaml.safe_load(INVITATION_INPUT))
     lock["with"].update(changes.inputs)
     if changes.second_key:
         inputs = lock["with"] | {"key": changes.second_key}
@@ -123,6 +132,13 @@ class ActRun(GithubRun):
             f"--local-repository=actions/checkout@v5={self.folder}/checkout",
             f"--local-repository=YOUR-ORG/ticketlock@main={self.folder}/ticketlock",
             f"--secret=TICKETLOCK_INVITATION={project.invitation}",
+            f"--var=TICKETLOCK_ENDPOINT={project.endpoint}",
+            f"--var=TICKETLOCK_CA={project.ca.read_text()}",
+            *(
+                f"--env={name}={it}"
+                for name, it in changes.variables.items()
+                if changes.uses_id_token
+            ),
             f"--env=ORIGIN={project.repository}",
             "--env=GITHUB_REF=refs/heads/main",
             "--env=GITHUB_REPOSITORY=shop/web",
@@ -150,6 +166,8 @@ class GithubModelRun(GithubRun):
             "steps": workflow_with(changes)["jobs"]["deploy"]["steps"][1:],
             "expressions": {
                 "secrets.TICKETLOCK_INVITATION": project.invitation,
+                "vars.TICKETLOCK_ENDPOINT": project.endpoint,
+                "vars.TICKETLOCK_CA": project.ca.read_text(),
                 "inputs.version && 'none' || 'commit'": "commit",
             },
         }

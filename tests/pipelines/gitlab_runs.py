@@ -19,6 +19,9 @@ def pipeline_with(changes: Changes, example: str) -> dict[str, Any]:
     pipeline = yaml.safe_load(example)
     job = pipeline.pop("deploy")
     pipeline[changes.name] = job
+    if job["extends"] == ".ticketlock-id-token" and not changes.uses_id_token:
+        job["extends"] = ".ticketlock"
+        del job["variables"]["LOCK_AUDIENCE"]
     for name, value in changes.inputs.items():
         job["variables"]["LOCK_" + name.upper().replace("-", "_")] = value
     if changes.is_shallow:
@@ -70,6 +73,11 @@ class GitlabRun(Run):
                 CI_COMMIT_TAG=version,
                 CI_COMMIT_REF_NAME=version,
                 CI_PIPELINE_SOURCE="web",
+            )
+        if changes.uses_id_token:
+            del self.settings["TICKETLOCK_INVITATION"]
+            self.settings.update(
+                TICKETLOCK_ENDPOINT=project.endpoint, TICKETLOCK_CA=str(project.ca)
             )
         self.settings.update(changes.variables)
 

@@ -23,6 +23,10 @@ access:
   secret: ""
   key: access.toml
 
+# Mount the cluster's CA (ca.crt) and a service account token (token) in /etc/ticketlock/kubernetes. The servers need them to fetch the keys
+# that sign the tokens of your pods. This admits nobody: add an [[issuer]] to the access file (docs/operate/kubernetes.md).
+fetchClusterKeys: false
+
 # Allow running without `tls` or `access`. Anyone who can reach the servers can then acquire and release any lock.
 insecure: false
 

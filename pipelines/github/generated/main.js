@@ -75,6 +75,14 @@ function git(...command) {
   }).trim();
 }
 
+// src/id-token.ts
+function canRequestIdToken() {
+  const { ACTIONS_ID_TOKEN_REQUEST_URL, ACTIONS_ID_TOKEN_REQUEST_TOKEN } = process.env;
+  return Boolean(
+    ACTIONS_ID_TOKEN_REQUEST_URL && ACTIONS_ID_TOKEN_REQUEST_TOKEN
+  );
+}
+
 // src/mistakes.ts
 var SILENT_INPUTS = ["sequence", "once", "pool-member"];
 var CLI_OPTIONS = [
@@ -211,6 +219,7 @@ function readInputs() {
   const inputs = {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
+    audience: audience(),
     ca: certificates() ?? invited?.ca,
     key: key(),
     sequence: sequence(),
@@ -271,6 +280,25 @@ function endpoint(invited) {
     throw invalid(
       "endpoint",
       "the invitation is for a different server; remove either `endpoint` or `invitation`"
+    );
+  }
+  return text;
+}
+function audience() {
+  const text = input("audience");
+  if (!text) {
+    return void 0;
+  }
+  if (input("token") || input("invitation")) {
+    throw invalid(
+      "audience",
+      "cannot be combined with `token` or `invitation`; remove the stored secret, and set `endpoint` and `ca`"
+    );
+  }
+  if (!canRequestIdToken()) {
+    throw invalid(
+      "audience",
+      "this job cannot request an OIDC token; add `id-token: write` to its `permissions`. Pull requests from forks never get that permission"
     );
   }
   return text;

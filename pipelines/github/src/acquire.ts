@@ -15,6 +15,7 @@ import {
   type WaitDetails,
 } from "../../../clients/typescript/src/index.js";
 import { describeVersion } from "./checkout.js";
+import { followIdTokens } from "./id-token.js";
 import { input, invalid, type Inputs } from "./inputs.js";
 import type { Order, Report } from "./messages.js";
 
@@ -35,7 +36,7 @@ const INPUTS_BY_REASON: Record<string, string> = {
   INVALID_PERMITS: "pool-member",
 };
 
-export function newClient({ inputs, folder }: Order): Client {
+export async function newClient({ inputs, folder }: Order): Promise<Client> {
   let ca: string | undefined;
   if (inputs.ca) {
     // Pass the CA as a file. Unlike the client's `tls` option, that keeps the environment variables for a client
@@ -45,9 +46,13 @@ export function newClient({ inputs, folder }: Order): Client {
   }
   // Add a random suffix, because all jobs in a matrix have the same name.
   const job = `${process.env.GITHUB_JOB}-${randomBytes(3).toString("hex")}`;
+  const tokenFunction = inputs.audience
+    ? await followIdTokens(inputs.audience)
+    : undefined;
   return new Client(inputs.endpoint, {
     owner: RUN + job,
     token: inputs.token,
+    tokenFunction,
     ca,
     followPartitions: true,
   });
@@ -135,8 +140,8 @@ export function toRefusal(error: Error): Report {
     return { kind: "failed", text };
   }
   let name = INPUTS_BY_REASON[error.reason];
-  if (name === "token" && input("invitation") && !input("token")) {
-    name = "invitation";
+  if (name === "token" && !input("token")) {
+    name = ["invitation", "audience"].find(input) ?? name;
   }
   const named = name ? invalid(name, error.message) : error;
   return { kind: "failed", text: named.message };

@@ -8,12 +8,15 @@ import {
   parseInvitation,
 } from "../../../clients/typescript/src/invitation.js";
 import { git } from "./checkout.js";
+import { canRequestIdToken } from "./id-token.js";
 import { findShellSyntax, findUnknownInput, isPeriod } from "./mistakes.js";
 import { mask } from "./runner.js";
 
 export interface Inputs {
   endpoint: string;
   token: string | undefined;
+  /** Set if the job authenticates with its OIDC token. */
+  audience: string | undefined;
   /** PEM text. */
   ca: string | undefined;
   key: string;
@@ -47,6 +50,7 @@ export function readInputs(): Inputs {
   const inputs = {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
+    audience: audience(),
     ca: certificates() ?? invited?.ca,
     key: key(),
     sequence: sequence(),
@@ -115,6 +119,26 @@ function endpoint(invited: Invitation | undefined): string {
     throw invalid(
       "endpoint",
       "the invitation is for a different server; remove either `endpoint` or `invitation`",
+    );
+  }
+  return text;
+}
+
+function audience(): string | undefined {
+  const text = input("audience");
+  if (!text) {
+    return undefined;
+  }
+  if (input("token") || input("invitation")) {
+    throw invalid(
+      "audience",
+      "cannot be combined with `token` or `invitation`; remove the stored secret, and set `endpoint` and `ca`",
+    );
+  }
+  if (!canRequestIdToken()) {
+    throw invalid(
+      "audience",
+      "this job cannot request an OIDC token; add `id-token: write` to its `permissions`. Pull requests from forks never get that permission",
     );
   }
   return text;

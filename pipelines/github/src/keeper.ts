@@ -61,7 +61,7 @@ async function keep(order: Order): Promise<void> {
   let result: Release | undefined;
   try {
     await once(server, "listening");
-    client = newClient(order);
+    client = await newClient(order);
     await runLocked(
       client,
       order.inputs,

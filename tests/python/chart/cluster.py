@@ -35,21 +35,23 @@ class Cluster:
         self.port = free_port()
         self.token = secrets.token_hex(16)
         self.certificate = folder / "api.crt"
-        etcd = f"http://127.0.0.1:{free_port()}"
-        stack.enter_context(running_etcd(folder / "etcd", url=etcd))
-        self._start_api_server(etcd, stack)
-        self._wait_until_ready()
+        self.key = folder / "api.key"
+        create_certificate(
+            self.certificate, self.key, is_authority=True, key_type="rsa:2048"
+        )
+        self.etcd = f"http://127.0.0.1:{free_port()}"
+        self._stack = stack
+        stack.enter_context(running_etcd(folder / "etcd", url=self.etcd))
+        self.start_api_server(self.key)
         self._start_controllers(stack)
 
-    def _start_api_server(self, etcd: str, stack: ExitStack) -> None:
-        key, tokens = self.folder / "api.key", self.folder / "tokens.csv"
-        create_certificate(
-            self.certificate, key, is_authority=True, key_type="rsa:2048"
-        )
+    def start_api_server(self, *signing_keys: Path) -> None:
+        """It publishes all of these keys, and signs service account tokens with the first."""
+        tokens = self.folder / "tokens.csv"
         tokens.write_text(f"{self.token},admin,admin,system:masters\n")
-        server = Child(
+        self.api_server = Child(
             binary("KUBE_APISERVER_BIN"),
-            f"--etcd-servers={etcd}",
+            f"--etcd-servers={self.etcd}",
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
             f"--secure-port={self.port}",
@@ -59,16 +61,18 @@ class Cluster:
             "--watch-cache=false",
             "--endpoint-reconciler-type=none",
             f"--tls-cert-file={self.certificate}",
-            f"--tls-private-key-file={key}",
+            f"--tls-private-key-file={self.key}",
             f"--token-auth-file={tokens}",
             "--authorization-mode=RBAC",
             "--service-cluster-ip-range=10.96.0.0/16",
-            f"--service-account-key-file={self.certificate}",
-            f"--service-account-signing-key-file={key}",
+            *(f"--service-account-key-file={key}" for key in signing_keys),
+            f"--service-account-signing-key-file={signing_keys[0]}",
             f"--service-account-issuer=https://127.0.0.1:{self.port}",
             env={},
         )
-        stack.enter_context(server).expect("Serving securely", TIMEOUT_SECONDS)
+        self._stack.enter_context(self.api_server)
+        self.api_server.expect("Serving securely", TIMEOUT_SECONDS)
+        self._wait_until_ready()
 
     def _wait_until_ready(self) -> None:
         """The controllers would only wait 10 s. The API server has no event for its readiness, so this polls."""

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import tempfile
+import tomllib
 import unittest
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from chart.rendering import (
     SECURE,
     Release,
     Tree,
+    example,
     helm,
 )
 
@@ -41,6 +43,7 @@ EVERYTHING: Tree = {
     },
     "tls": {"secret": NUMBER},
     "access": {"secret": "true", "key": "null"},
+    "fetchClusterKeys": True,
     "replicas": 3,
     "fixedAddresses": True,
     "database": {
@@ -224,18 +227,43 @@ class ObjectsTest(unittest.TestCase):
     def test_a_default_request_never_exceeds_its_limit(self) -> None:
         def requests(**resources: Tree) -> Tree:
             release = Release({**SECURE, "resources": resources})
-            self.assertEqual(release.container["resources"]["limits"], resources["limits"])
+            self.assertEqual(
+                release.container["resources"]["limits"], resources["limits"]
+            )
             return release.container["resources"]["requests"]
 
         defaults = {"cpu": "100m", "memory": "256Mi"}
         for memory in "128Mi", "256M", "0.125Gi", "129e6", 134_217_728:
-            self.assertEqual(requests(limits={"memory": memory}), defaults | {"memory": memory})
+            self.assertEqual(
+                requests(limits={"memory": memory}), defaults | {"memory": memory}
+            )
         for cpu in "50m", 0.05:
             self.assertEqual(requests(limits={"cpu": cpu}), defaults | {"cpu": cpu})
         for memory in "256Mi", "1G", "1Gi", "1Ti", 2**30:
             self.assertEqual(requests(limits={"memory": memory, "cpu": 1}), defaults)
         own = {"cpu": "10m", "memory": "64Mi"}
         self.assertEqual(requests(limits={"memory": "128Mi"}, requests=own), own)
+
+    def test_the_cluster_credentials_are_only_mounted_on_request(self) -> None:
+        """They are where the guide's issuer expects them, and nothing else about the server changes."""
+        plain, fetching = Release(SECURE), Release({**SECURE, "fetchClusterKeys": True})
+        self.assertNotIn("serviceAccountToken", json.dumps(plain.pod))
+        self.assertEqual(fetching.container["args"], plain.container["args"])
+        self.assertEqual(fetching.objects.keys(), plain.objects.keys())
+
+        mount = fetching.container["volumeMounts"][-1]
+        (volume,) = [
+            it for it in fetching.pod["volumes"] if it["name"] == mount["name"]
+        ]
+        token, ca = volume["projected"]["sources"]
+        (issuer,) = tomllib.loads(example("[[issuer]]"))["issuer"]
+        folder = mount["mountPath"]
+        self.assertEqual(
+            issuer["token_file"], f"{folder}/{token['serviceAccountToken']['path']}"
+        )
+        self.assertEqual(
+            issuer["ca_file"], f"{folder}/{ca['configMap']['items'][0]['path']}"
+        )
 
     def test_shared_memory_outlasts_the_container(self) -> None:
         """Otherwise, a server that syncs in the background would pause after each crash."""

@@ -420,12 +420,19 @@ class Helm4Test(unittest.TestCase):
         create_files(self.folder)
         self.shell(example("helm install").replace("REGISTRY", "registry.example"))
 
+    def test_the_guide_lets_the_servers_fetch_the_clusters_keys(self) -> None:
+        self.install_by_the_guide()
+        self.shell(example("fetchClusterKeys=true"))
+        volumes = self.get("pod/ticketlock-0")["spec"]["volumes"]
+        self.assertIn("kubernetes", [volume["name"] for volume in volumes])
+        self.assertIn("ca.pem", self.get("configmap/locks-ca")["data"])
+
     def test_the_manual_replaces_the_secrets(self) -> None:
         self.install_by_the_guide()
         names = ("secret/locks-tls", "secret/locks-access")
         before = self.get(*names)["items"]
         self.shell(example("mv locks"))
-        self.shell(example("kubectl replace"))
+        self.shell(example("locks/ca.pem \\\n  --dry-run"))
         for earlier, later in zip(before, self.get(*names)["items"], strict=True):
             self.assertEqual(earlier["data"].keys(), later["data"].keys())
             self.assertNotEqual(earlier["data"], later["data"])

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import kubernetes_validate
 import yaml
+from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, binary, free_port
 from support.certificates import create_certificate
 from support.commands import run
@@ -282,8 +283,10 @@ class ServersTest(unittest.TestCase):
 
         deployment = yaml.safe_load(example("kind: Deployment"))
         kubernetes_validate.validate(deployment, "1.25", strict=True)
-        (container,) = deployment["spec"]["template"]["spec"]["containers"]
-        (variable,) = container["env"]
+        (cron_job,) = blocks("docs/guides/scheduled-jobs.md", "yaml")
+        job = yaml.safe_load(cron_job)["spec"]["jobTemplate"]
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        _time_zone, variable = container["env"]
         secret = variable["valueFrom"]["secretKeyRef"]
         create = f"create secret generic {secret['name']} --from-file"
         self.assertIn(f"{create} {secret['key']}\n", example(create))

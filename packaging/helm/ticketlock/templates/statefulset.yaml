@@ -125,11 +125,21 @@ spec:
             {{- range $name, $_ := $secrets }}
             - {name: {{ $name }}, mountPath: /etc/ticketlock/{{ $name }}, readOnly: true}
             {{- end }}
+            {{- if .Values.fetchClusterKeys }}
+            - {name: kubernetes, mountPath: /etc/ticketlock/kubernetes, readOnly: true}
+            {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
         {{- if not .Values.database.url }}
         # With `sync: background`, a file in it proves to a restarted container that the crash has lost nothing.
         - {name: shm, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- end }}
+        {{- if .Values.fetchClusterKeys }}
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
         {{- range $name, $source := $secrets }}
         - name: {{ $name }}
