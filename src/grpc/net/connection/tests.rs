@@ -141,7 +141,7 @@ fn only_local_clients_reenter() {
         };
         let mut request = try_lock_request(request, &Limits::default()).expect("valid");
         connection
-            .identify(&mut request, trust_owners)
+            .identify(&mut request, None, trust_owners)
             .map_err(|failure| failure.reason())
     };
     assert_eq!(may_reenter("127.0.0.1:1", false), Ok(()));
