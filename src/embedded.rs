@@ -18,12 +18,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 
+use crate::config::values::StoreUrl;
 use crate::config::{AdminAccess, ServerConfig};
 use crate::grpc::connection::{Accepted, Listen, Peer};
-use crate::grpc::{ServeError, Server};
-use crate::service::{Clock, IdSource, unix_seconds};
-use crate::store::file::OpenError;
-use crate::store::{BoxFuture, MemoryStore, Store, file};
+use crate::launch::{Instance, LaunchError, OpenStore, StoreOptions};
+use crate::service::Clock;
+use crate::store::BoxFuture;
 
 /// Bound: unread bytes per direction of a connection.
 const PIPE_BYTES: usize = 256 * 1024;
@@ -36,9 +36,7 @@ pub struct EmbeddedError(StartError);
 #[derive(Debug, thiserror::Error)]
 enum StartError {
     #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Serve(#[from] ServeError),
+    Launch(#[from] LaunchError),
     #[error("cannot use the listener: {0}")]
     Listener(#[from] io::Error),
     #[error(
@@ -91,7 +89,7 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the server cannot be started.
     pub async fn memory() -> Result<Self, EmbeddedError> {
-        Self::on_own_threads(Self::start_in_memory(Entrance::pipes())).await
+        Self::on_own_threads(Self::start(StoreUrl::Memory, Entrance::pipes())).await
     }
 
     /// Like [`memory`](Self::memory), but serves `listener`, so that any client on this host can connect to
@@ -118,7 +116,7 @@ impl Embedded {
     pub async fn listen(listener: TcpListener) -> Result<Self, EmbeddedError> {
         // Move the socket to the server's runtime, so that it accepts connections while the application's is blocked.
         let socket = listener.into_std();
-        Self::on_own_threads(async { Self::start_in_memory(Entrance::loopback(socket?)?).await }).await
+        Self::on_own_threads(async { Self::start(StoreUrl::Memory, Entrance::loopback(socket?)?).await }).await
     }
 
     /// Starts a server with a file store in this directory. Locks are kept after a crash or a restart. Only one process
@@ -127,20 +125,7 @@ impl Embedded {
     /// # Errors
     /// Returns an error if the directory cannot be used, or if the server cannot be started.
     pub async fn file(dir: &Path) -> Result<Self, EmbeddedError> {
-        let dir = dir.to_owned();
-        let starting = async move {
-            let ids = IdSource::system();
-            let store = file::open(&dir, ServerConfig::default().shards, None, Clock::new(), &ids).await?;
-            let failed = store.failed();
-            Self::start(Arc::new(store), ids, Entrance::pipes(), failed).await
-        };
-        Self::on_own_threads(starting).await
-    }
-
-    async fn start_in_memory(entrance: Entrance) -> Result<Self, StartError> {
-        let ids = IdSource::system();
-        let store = MemoryStore::new(ids.draw_id(), ServerConfig::default().shards, unix_seconds());
-        Self::start(Arc::new(store), ids, entrance, std::future::pending()).await
+        Self::on_own_threads(Self::start(StoreUrl::File(dir.to_owned()), Entrance::pipes())).await
     }
 
     /// Runs `starting`, and thus all tasks of the server, in a new runtime if the current one is multi-threaded.
@@ -186,13 +171,7 @@ impl Embedded {
         Ok(server)
     }
 
-    /// Starts the server. When `failed` returns, the store has failed permanently, and the server stops.
-    async fn start(
-        store: Arc<dyn Store>,
-        ids: IdSource,
-        entrance: Entrance,
-        failed: impl Future<Output = String> + Send + 'static,
-    ) -> Result<Self, StartError> {
+    async fn start(store: StoreUrl, entrance: Entrance) -> Result<Self, StartError> {
         let Entrance {
             listener,
             endpoint,
@@ -204,21 +183,20 @@ impl Embedded {
             admin,
             ..ServerConfig::default()
         };
-        let server = Server::start(store, config, ids).await?;
+        let store = OpenStore::open(StoreOptions::new(store)).await?;
+        let instance = Instance::start(store, config).await?;
 
         let (stop, mut stop_requested) = watch::channel(false);
         let (done, stopped) = watch::channel(false);
         tokio::spawn(async move {
             // This returns an error when the server and all clients were dropped.
             let shutdown = async move { drop(stop_requested.wait_for(|stop| *stop).await) };
-            tokio::select! {
-                biased;
-                error = failed => tracing::error!(error, "the embedded server stopped because its store failed"),
-                result = server.run_boxed(listener, Vec::new(), Box::pin(shutdown)) => {
-                    if let Err(error) = result {
-                        tracing::error!(%error, "the embedded server stopped because of an error");
-                    }
+            match instance.run(listener, Vec::new(), Box::pin(shutdown)).await {
+                Ok(()) => {}
+                Err(LaunchError::StoreFailed(error)) => {
+                    tracing::error!(error, "the embedded server stopped because its store failed");
                 }
+                Err(error) => tracing::error!(%error, "the embedded server stopped because of an error"),
             }
             done.send_replace(true);
         });

@@ -34,9 +34,11 @@ pub mod config {
 
     pub mod values {
         pub use crate::config::values::{
-            OnDisconnect, Period, Schedule, StoreUrl, parse_duration, parse_on_disconnect, parse_pair, parse_positive,
-            parse_store, parse_store_or_directory, parse_ttl,
+            OnDisconnect, StoreUrl, parse_duration, parse_on_disconnect, parse_pair, parse_positive, parse_store,
+            parse_store_or_directory, parse_ttl,
         };
+        #[cfg(feature = "cli")]
+        pub use crate::config::values::{Period, Schedule};
     }
 }
 
@@ -73,6 +75,10 @@ pub mod grpc {
     pub mod tls {
         pub use crate::grpc::tls::Tls;
     }
+}
+
+pub mod launch {
+    pub use crate::launch::{ConfigReloader, Instance, LaunchError, ListenAddress, Listeners, OpenStore, StoreOptions};
 }
 
 pub mod service {
@@ -134,6 +140,7 @@ pub mod system {
 pub mod telemetry {
     pub use crate::telemetry::Telemetry;
 
+    #[cfg(feature = "cli")]
     pub mod logging {
         pub use crate::telemetry::logging::{FilterHandle, Log, LogFilter, LogFormat, init};
     }

@@ -16,6 +16,8 @@
 //! # Ok(()) }
 //! ```
 //!
+//! The default `cli` feature only builds the binary. Set `default-features = false` to leave out its dependencies.
+//!
 //! To take locks from a standalone server, you only need the [`ticketlock_client`] crate.
 //!
 //! # Server architecture
@@ -24,8 +26,8 @@
 //!
 //! `grpc` converts each request to a command, and `http_api` exposes the same calls as JSON. `service` applies the
 //! command to the shard that owns its key. A `store` commits the changes before any reply or event is sent.
-//! `monitoring` and `telemetry` provide metrics, health checks and logs, and `config` defines the configuration. These
-//! modules are private; start reading at `src/service/mod.rs`.
+//! `monitoring` and `telemetry` provide metrics, health checks and logs, `config` defines the configuration, and
+//! `launch` assembles a server from these parts. The modules are private; start reading at `src/service/mod.rs`.
 
 mod access;
 mod config;
@@ -34,6 +36,7 @@ mod grpc;
 mod http_api;
 #[doc(hidden)]
 pub mod internals;
+mod launch;
 mod monitoring;
 mod service;
 mod status;

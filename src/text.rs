@@ -28,6 +28,7 @@ pub fn printable_json(json: &str) -> String {
 }
 
 /// Like [`printable`], for a log line. Keeps newlines, and the escape character for the logger's own ANSI colors.
+#[cfg(any(feature = "cli", test))]
 pub(crate) fn printable_line(line: &str) -> String {
     replace_unless(line, |letter| is_printable(letter) || matches!(letter, '\n' | '\u{1b}'))
 }

@@ -1,6 +1,7 @@
 //! Parsers for the values of command-line options. They are in the library so that `tools/fuzz/` can call them, and are
 //! not part of its stable interface.
 
+#[cfg(feature = "cli")]
 mod periods;
 
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use crate::store::file;
 use ticketlock_input::{MONTHS, has_months, without_secrets};
 
+#[cfg(feature = "cli")]
 pub use periods::{Period, Schedule};
 
 pub type OnDisconnect = ticketlock_client::OnDisconnect;

@@ -6,6 +6,7 @@
 pub(crate) mod activity;
 mod histograms;
 mod labels;
+#[cfg(feature = "cli")]
 pub mod logging;
 pub mod names;
 mod observer;
@@ -513,8 +514,10 @@ impl Telemetry {
             .gauge(&names::GRANTS_PAUSED, &[])
             .set(paused_for.as_secs_f64());
 
-        let dropped = logging::dropped_lines();
-        self.recorder.counter(&names::LOG_LINES_DROPPED, &[]).absolute(dropped);
+        #[cfg(feature = "cli")]
+        self.recorder
+            .counter(&names::LOG_LINES_DROPPED, &[])
+            .absolute(logging::dropped_lines());
         self.recorder.collect_process();
 
         let store = service.store();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
 use ticketlock::internals::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
+pub use ticketlock::internals::launch::ListenAddress;
 use ticketlock::internals::telemetry::logging::{LogFilter, LogFormat};
 use ticketlock_input::has_months;
 
@@ -328,32 +329,6 @@ fn parse_shards(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(count) if count.is_power_of_two() && count <= 1024 => Ok(count),
         _ => Err("must be a power of two from 1 to 1024".to_owned()),
-    }
-}
-
-/// An address to listen on: `HOST:PORT`, or `:PORT` for all addresses of this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListenAddress {
-    pub host: String,
-    pub port: u16,
-}
-
-impl FromStr for ListenAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let expected = "expected HOST:PORT or :PORT";
-        let (host, port) = text.trim().rsplit_once(':').ok_or(expected)?;
-        let port = port.parse().map_err(|_| expected)?;
-        // An IPv6 address is written in brackets.
-        let host = host
-            .strip_prefix('[')
-            .and_then(|host| host.strip_suffix(']'))
-            .unwrap_or(host);
-        Ok(Self {
-            host: host.to_owned(),
-            port,
-        })
     }
 }
 

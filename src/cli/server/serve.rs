@@ -1,36 +1,28 @@
 //! The subcommand `ticketlock serve`: translates its options into a configuration, and runs the server.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, IsTerminal as _, Write as _};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::io::{IsTerminal as _, Write as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
-use socket2::{Domain, Socket, Type};
 use ticketlock::internals::access::Access;
-use ticketlock::internals::config::ServerConfig;
 use ticketlock::internals::config::limits::Limits;
 use ticketlock::internals::config::values::StoreUrl;
-use ticketlock::internals::config::{AdminAccess, TlsFiles};
+use ticketlock::internals::config::{AdminAccess, ServerConfig, TlsFiles};
 use ticketlock::internals::grpc::audit::AuditLog;
 use ticketlock::internals::grpc::tls::Tls;
-use ticketlock::internals::grpc::{Reloader, Server};
-use ticketlock::internals::service::{Clock, IdSource, unix_seconds};
-use ticketlock::internals::store::journal::DriverError;
-use ticketlock::internals::store::{
-    BoxFuture, JournalStore, Logins, MemoryStore, SharedCredentials, Store, etcd, file, postgres,
-};
+use ticketlock::internals::launch::{ConfigReloader, Instance, LaunchError, Listeners, OpenStore, StoreOptions};
+use ticketlock::internals::store::file;
 use ticketlock::internals::telemetry::logging::{self, FilterHandle, LogFormat};
 use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::without_secrets;
-use tokio::net::TcpListener;
 
-use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs, SyncMode};
+use crate::cli::args::{Command, HttpAddress, ServeArgs, SyncMode};
 use crate::cli::client::host_name;
 use crate::cli::exit::{self, ConfigurationError};
 use crate::cli::settings::{Settings, default_store, is_database, list_problems};
@@ -41,15 +33,8 @@ use crate::cli::{output, volume};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// The process exits this long after a shutdown signal, even if the shutdown has not finished.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay between attempts to reach the database at startup.
-const STORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// File descriptors reserved for the store, the HTTP server and the log, so that client connections cannot use them up.
 const RESERVED_FILES: u32 = 128;
-/// The listen backlog, which must hold all clients that reconnect after a restart. The kernel caps it at `somaxconn`.
-const BACKLOG: i32 = 65_535;
-
-/// The socket addresses of one `HOST:PORT`, in the resolver's order and without duplicates.
-type HostAddresses = Vec<SocketAddr>;
 
 /// Runs the server until a signal or an operator stops it.
 pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode> {
@@ -72,7 +57,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     let checked = check(&args, &settings).await;
     let log = start_log()?;
     let result = match checked {
-        Ok((config, listen)) => serve(&args, settings, config, &listen, log.filter_handle()).await,
+        Ok(config) => serve(&args, settings, config, log.filter_handle()).await,
         Err(error) => Err(error),
     };
 
@@ -93,7 +78,6 @@ async fn serve(
     args: &ServeArgs,
     settings: Settings,
     mut config: ServerConfig,
-    listen: &[HostAddresses],
     log_filter: FilterHandle,
 ) -> anyhow::Result<ExitCode> {
     config.limits = limits(args);
@@ -103,72 +87,67 @@ async fn serve(
     let has_terminal = std::io::stderr().is_terminal();
     let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
 
-    let grpc = bind("--listen", &args.listen, listen)?;
     let http = match &args.http {
-        HttpAddress::Off => Vec::new(),
-        HttpAddress::At(address) => bind("--http", std::slice::from_ref(address), &[resolve(address).await?])?,
+        HttpAddress::Off => None,
+        HttpAddress::At(address) => Some(address),
     };
+    let listeners = Listeners::bind(&args.listen, http).await.map_err(classify)?;
+    let address = match &args.advertise {
+        Some(address) => address.clone(),
+        None => listeners.default_url(&host_name(), config.tls.is_some()),
+    };
+    let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
+    config.page_url = Some(page.clone());
+    config.host = format!("{}:{}", host_name(), listeners.port()?);
 
-    let ids = IdSource::system();
-    let address = args
-        .advertise
-        .clone()
-        .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
-    let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
-    let credentials = SharedCredentials::default();
-    let open = async || open_store(args, credentials.clone(), address.clone(), &ids, config.shards).await;
-    let OpenStore { store, failure, logins } = tokio::select! {
+    if args.store == StoreUrl::Memory {
+        tracing::warn!(
+            "locks are kept in memory: if this server stops, all locks are lost while their holders may still be \
+             running"
+        );
+    }
+    let options = StoreOptions {
+        url: args.store.clone(),
+        shards: config.shards,
+        unsynced_lease_max: (args.sync == SyncMode::Background).then_some(args.unsynced_lease_max),
+        address,
+        wait: args.wait_for_store.unwrap_or_default(),
+    };
+    let store = tokio::select! {
         biased;
-        opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
+        opened = OpenStore::open(options) => opened.map_err(classify)?,
         () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
     };
-
-    let addresses = ready_line(&grpc, http.last())?;
-    let port = grpc
-        .first()
-        .map_or(Ok(0), |listener| listener.local_addr().map(|address| address.port()))?;
-    let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
-    let config = ServerConfig {
-        page_url: Some(page.clone()),
-        host: format!("{}:{port}", host_name()),
-        ..config
-    };
-    let server = Server::start(store, config, ids).await?;
-    log_store(&args.store, is_new, &server);
+    let instance = Instance::start(store, config).await?;
     tracing::info!(url = page, "web UI available");
-    print_ready(&addresses);
+    print_ready(&ready_line(&listeners)?);
 
-    let reloader = server.reloader();
+    let reloader = instance.reloader();
     let shutdown = async move {
-        let reloads = async {
-            while wants_reload(&mut signals, has_terminal).await {
-                reload(&settings, &reloader, logins.as_ref(), &log_filter).await;
-            }
-        };
-        let test_logins = async {
-            match &logins {
-                Some(logins) => logins.run(|problem| reloader.set_credential_problem(problem)).await,
-                None => std::future::pending::<()>().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = reloads => {}
-            () = test_logins => {}
+        while wants_reload(&mut signals, has_terminal).await {
+            reload(&settings, &reloader, &log_filter).await;
         }
     };
-    let serving = server.run_boxed(Box::new(grpc), http, Box::pin(shutdown));
-    tokio::select! {
-        biased;
-        // Exit immediately, because the store can no longer persist what the server would grant.
-        failure = failure => {
-            // Log the error instead of returning it: the caller would write it to standard error, which may block.
+    match instance
+        .run(Box::new(listeners.grpc), listeners.http, Box::pin(shutdown))
+        .await
+    {
+        // Log the error instead of returning it: the caller would write it to standard error, which may block.
+        Err(LaunchError::StoreFailed(failure)) => {
             tracing::error!("{failure}");
             return Ok(ExitCode::FAILURE);
         }
-        result = serving => result?,
+        result => result?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Gives a startup error that a restart cannot fix the exit status of a configuration error.
+fn classify(error: LaunchError) -> anyhow::Error {
+    if error.is_transient() {
+        return error.into();
+    }
+    ConfigurationError(error.into()).into()
 }
 
 fn log_warnings(settings: &Settings) {
@@ -197,105 +176,29 @@ async fn until_stopped(signals: &mut ServerSignals, has_terminal: bool) {
     }
 }
 
-/// Retries `open` for up to `limit` while the database is unresponsive. Any other error is a configuration error.
-async fn wait_for_store<T>(open: impl AsyncFn() -> anyhow::Result<T>, limit: Duration) -> anyhow::Result<T> {
-    let clock = Clock::new();
-    // The problem that was logged last, so that it is not repeated for each attempt.
-    let mut logged = String::new();
-    let end = clock.now().after(limit);
-    loop {
-        let error = match open().await {
-            Ok(opened) => return Ok(opened),
-            Err(error) => error,
-        };
-
-        match error.downcast_ref::<DriverError>() {
-            Some(DriverError::Unknown(_)) if clock.now() >= end => return Err(error),
-            Some(DriverError::Unknown(problem)) if *problem == logged => {}
-            Some(DriverError::Unknown(problem)) => {
-                tracing::warn!(problem, "waiting for the database");
-                logged.clone_from(problem);
-            }
-            _ => return Err(ConfigurationError(error).into()),
-        }
-        clock.sleep(STORE_RETRY_PAUSE).await;
-    }
-}
-
-/// Tells the operator which directory is used, and what it contains.
-fn log_store(store: &StoreUrl, is_new: bool, server: &Server) {
-    let StoreUrl::File(dir) = store else { return };
-    let path = dir.canonicalize().unwrap_or_else(|_| dir.clone());
-    if is_new {
-        tracing::info!(path = path.to_str(), "new store");
-    } else {
-        let locks: u64 = server.service().totals().iter().map(|shard| shard.holders).sum();
-        tracing::info!(path = path.to_str(), locks, "existing store");
-    }
-}
-
 /// Reloads the configuration. Applies every setting that can change at runtime, or none if any setting is invalid.
-async fn reload(earlier: &Settings, reloader: &Reloader, logins: Option<&Logins>, log_filter: &FilterHandle) {
+async fn reload(earlier: &Settings, reloader: &ConfigReloader, log_filter: &FilterHandle) {
     let reloaded = async {
         let (args, settings) = Settings::read(std::env::args_os().collect())?;
         log_warnings(&settings);
-        let changed = settings.differences(earlier);
-        let Command::Serve(args) = args.command else {
-            return Ok(changed);
-        };
-        let (config, _) = check(&args, &settings).await?;
-        reloader.reload(limits(&args))?;
-        reloader.set_monitoring(&config);
-        log_filter.set(args.log);
-        anyhow::Ok(changed)
+        if let Command::Serve(args) = args.command {
+            let mut config = check(&args, &settings).await?;
+            config.limits = limits(&args);
+            reloader.apply(&config)?;
+            log_filter.set(args.log);
+        }
+        anyhow::Ok(settings.differences(earlier))
     };
 
-    let result = reloaded.await;
-    reloader.set_problem(result.as_ref().err().map(|error| format!("{error:#}")));
-    match result {
-        Ok(changed) => {
-            let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
-            let changed_since_start = applied.join(", ");
-            // A problem with the database must not keep an operator from changing limits or revoking tokens.
-            let credentials = match logins {
-                Some(logins) => logins.reload().await,
-                None => Ok(()),
-            };
-            reloader.set_credential_problem(credentials.clone().err());
-            match credentials {
-                Ok(()) => tracing::info!(changed_since_start, "configuration reloaded"),
-                Err(error) => tracing::error!(
-                    changed_since_start,
-                    error,
-                    "reloaded the configuration, but the database credential files cannot be used"
-                ),
-            }
-            if !after_restart.is_empty() {
-                tracing::warn!(
-                    settings = after_restart.join(", "),
-                    "some changed settings require a restart to take effect"
-                );
-            }
-        }
-        Err(error) => tracing::error!("failed to reload the configuration; nothing was changed: {error:#}"),
+    match reloaded.await {
+        Ok(changed) => reloader.finish(changed).await,
+        Err(error) => reloader.fail(format!("{error:#}")),
     }
 }
 
-/// Returns true if a running server can change the option with this name: the log filter, the monitored jobs and
-/// prefixes, and most limits.
-fn is_reloadable(option: &str) -> bool {
-    let name = option.replace('-', "_");
-    let is_limit = Limits::default().get(&name).is_some();
-    let is_monitoring = matches!(
-        name.as_str(),
-        "monitored_jobs" | "overdue_after" | "monitored_prefixes" | "monitor_access_prefixes" | "permanent_prefixes"
-    );
-    name == "log" || is_monitoring || (is_limit && !Limits::FIXED.contains(&name.as_str()))
-}
-
-/// Validates the settings and the files that they name. Returns the server configuration and the resolved `--listen`
-/// addresses, or an error that lists all problems.
-async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerConfig, Vec<HostAddresses>)> {
+/// Validates the settings and the files that they name. Returns the server configuration, or an error that lists all
+/// problems.
+async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<ServerConfig> {
     let mut problems = settings.problems.clone();
     // An invalid setting may have been meant to configure the store.
     if settings.is_default("store") && problems.is_empty() {
@@ -308,7 +211,7 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         problems.push(problem.replace('_', "-"));
     }
     let tls = check_tls(args, &mut problems);
-    problems.extend(check_exposure(args, &listen.concat(), tls.is_some()));
+    problems.extend(check_exposure(args, &listen, tls.is_some()));
     check_files(args, &mut problems);
     check_monitored_prefixes(&args.monitored_prefixes, &mut problems);
     check_overdue_after(&args.overdue_after, &mut problems);
@@ -316,7 +219,7 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
     }
 
-    let config = ServerConfig {
+    Ok(ServerConfig {
         shutdown_timeout: SHUTDOWN_TIMEOUT,
         trust_owners: args.trust_owners,
         metrics: !args.no_metrics,
@@ -336,8 +239,7 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerC
         overdue_after: args.overdue_after.iter().cloned().collect(),
         runs: run_limits(args),
         ..ServerConfig::default()
-    };
-    Ok((config, listen))
+    })
 }
 
 /// Reports a problem if the server is meant to share a database with other servers, but would use a store of its own.
@@ -385,20 +287,20 @@ fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
 }
 
 /// Resolves the addresses of `--listen` and `--http`, and returns those of `--listen`.
-async fn check_addresses(args: &ServeArgs, problems: &mut Vec<String>) -> Vec<HostAddresses> {
+async fn check_addresses(args: &ServeArgs, problems: &mut Vec<String>) -> Vec<SocketAddr> {
     let mut listen = Vec::new();
     for address in &args.listen {
-        match resolve(address).await {
-            Ok(addresses) => listen.push(addresses),
-            Err(error) => problems.push(format!("--listen: {error:#}")),
+        match address.resolve().await {
+            Ok(addresses) => listen.extend(addresses),
+            Err(error) => problems.push(format!("--listen: {error}")),
         }
     }
 
     if let HttpAddress::At(address) = &args.http {
         if address.host.contains(',') {
             problems.push("--http: takes one address, not a list; use :PORT to serve all addresses".to_owned());
-        } else if let Err(error) = resolve(address).await {
-            problems.push(format!("--http: {error:#}"));
+        } else if let Err(error) = address.resolve().await {
+            problems.push(format!("--http: {error}"));
         }
     }
 
@@ -523,167 +425,15 @@ fn raise_file_limit() -> u32 {
     current.map_or(u32::MAX, |current| u32::try_from(current).unwrap_or(u32::MAX))
 }
 
-struct OpenStore {
-    store: Arc<dyn Store>,
-    /// Completes with an error message when the store has failed permanently.
-    failure: BoxFuture<'static, String>,
-    /// Only set for a database.
-    logins: Option<Logins>,
-}
-
-impl OpenStore {
-    fn of_journal(store: JournalStore, logins: Option<Logins>) -> Self {
-        Self {
-            failure: Box::pin(store.failed()),
-            store: Arc::new(store),
-            logins,
-        }
-    }
-}
-
-async fn open_store(
-    args: &ServeArgs,
-    credentials: SharedCredentials,
-    address: String,
-    ids: &IdSource,
-    shards: ShardCount,
-) -> anyhow::Result<OpenStore> {
-    match &args.store {
-        StoreUrl::Memory => {
-            tracing::warn!(
-                "locks are kept in memory: if this server stops, all locks are lost while their holders may still be \
-                 running"
-            );
-            let store = MemoryStore::new(ids.draw_id(), shards, unix_seconds());
-            Ok(OpenStore {
-                store: Arc::new(store),
-                failure: Box::pin(std::future::pending()),
-                logins: None,
-            })
-        }
-        StoreUrl::File(dir) => {
-            let unsynced_lease_max = (args.sync == SyncMode::Background).then_some(args.unsynced_lease_max);
-            let store = file::open(dir, shards, unsynced_lease_max, Clock::new(), ids).await?;
-            Ok(OpenStore::of_journal(store, None))
-        }
-        StoreUrl::Postgres(url) => {
-            let (store, logins) = postgres::open(url, credentials, address, shards, Clock::new(), ids).await?;
-            Ok(OpenStore::of_journal(store, Some(logins)))
-        }
-        StoreUrl::Etcd(url) => {
-            let (store, logins) = etcd::open(url, credentials, address, shards, Clock::new(), ids).await?;
-            Ok(OpenStore::of_journal(store, Some(logins)))
-        }
-    }
-}
-
-/// Returns the address of the first listener as a URL, with the name of this host if the server listens on all
-/// addresses.
-fn default_address(listeners: &[TcpListener], is_encrypted: bool) -> String {
-    let scheme = if is_encrypted { "https" } else { "http" };
-    match listeners.first().map(TcpListener::local_addr) {
-        Some(Ok(address)) if !address.ip().is_unspecified() => format!("{scheme}://{address}"),
-        Some(Ok(address)) => format!("{scheme}://{}:{}", host_name(), address.port()),
-        _ => String::new(),
-    }
-}
-
-/// Looks up the socket addresses for `HOST:PORT`. An empty host means all addresses of this machine.
-async fn resolve(address: &ListenAddress) -> anyhow::Result<HostAddresses> {
-    let ListenAddress { host, port } = address;
-    if host.is_empty() {
-        // A socket for IPv6 also accepts connections over IPv4, but is not available on all machines.
-        let has_ipv6 = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        let all = if has_ipv6 {
-            SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port))
-        } else {
-            SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port))
-        };
-        return Ok(vec![all]);
-    }
-    let found = tokio::net::lookup_host((host.as_str(), *port))
-        .await
-        .with_context(|| format!("DNS resolution of {host} failed"))?;
-
-    // Order: keep the resolver's order, because the first address is advertised.
-    let mut addresses = Vec::new();
-    for address in found {
-        if !addresses.contains(&address) {
-            addresses.push(address);
-        }
-    }
-    Ok(addresses)
-}
-
-/// Listens on all addresses of an option. If IPv6 is disabled, a host's IPv4 addresses are enough. Any other error is
-/// fatal, because two servers could otherwise each get some addresses of one name. `hosts` has the addresses of each
-/// entry in `requested`.
-fn bind(option: &str, requested: &[ListenAddress], hosts: &[HostAddresses]) -> anyhow::Result<Vec<TcpListener>> {
-    let mut listeners = Vec::new();
-    for (ListenAddress { host, port }, addresses) in requested.iter().zip(hosts) {
-        // `:PORT` includes IPv4 whatever the system's default is, unless another entry serves IPv4 on that port.
-        let serves_ipv4 = |other: &SocketAddr| other.is_ipv4() && other.port() == *port && *port != 0;
-        let is_dual_stack = host.is_empty() && !hosts.iter().flatten().any(serves_ipv4);
-        let has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
-        for address in addresses {
-            let error = match open_listener(*address, is_dual_stack) {
-                Ok(listener) => {
-                    listeners.push(listener);
-                    continue;
-                }
-                Err(error) => error,
-            };
-
-            let is_in_use = error.kind() == ErrorKind::AddrInUse;
-            if address.is_ipv6() && has_ipv4 && !is_in_use && is_ipv6_disabled() {
-                tracing::warn!(option, %address, "not listening on this address because IPv6 is disabled");
-                continue;
-            }
-            let mut problem = format!("{option} {address}: {error}");
-            if is_in_use && has_both_wildcards(&hosts.concat(), address.port()) {
-                problem += &format!(
-                    "; for all IPv4 and IPv6 addresses, use only {option} :{}",
-                    address.port()
-                );
-            }
-            return Err(ConfigurationError(anyhow::Error::msg(problem)).into());
-        }
-    }
-    Ok(listeners)
-}
-
-fn open_listener(address: SocketAddr, is_dual_stack: bool) -> std::io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    if is_dual_stack && address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    // Without this option, the previous process's closed connections would block the port for a minute.
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
-fn is_ipv6_disabled() -> bool {
-    std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err()
-}
-
-/// Returns true for `0.0.0.0:PORT` together with `[::]:PORT`. They conflict, because the latter also accepts IPv4.
-fn has_both_wildcards(addresses: &[SocketAddr], port: u16) -> bool {
-    addresses.contains(&(Ipv4Addr::UNSPECIFIED, port).into())
-        && addresses.contains(&(Ipv6Addr::UNSPECIFIED, port).into())
-}
-
 /// Returns a line with the addresses, for programs that start the server with port 0.
-fn ready_line(grpc: &[TcpListener], http: Option<&TcpListener>) -> std::io::Result<String> {
+fn ready_line(listeners: &Listeners) -> std::io::Result<String> {
     let mut grpc_addresses = Vec::new();
-    for listener in grpc {
+    for listener in &listeners.grpc {
         grpc_addresses.push(listener.local_addr()?.to_string());
     }
     // Scripts parse this whole line. Do not reword it.
     let mut line = format!("listening grpc={}", grpc_addresses.join(","));
-    if let Some(listener) = http {
+    if let Some(listener) = listeners.http.last() {
         line += &format!(" http={}", listener.local_addr()?);
     }
     line.push('\n');
