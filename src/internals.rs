@@ -78,7 +78,9 @@ pub mod grpc {
 }
 
 pub mod launch {
-    pub use crate::launch::{ConfigReloader, Instance, LaunchError, ListenAddress, Listeners, OpenStore, StoreOptions};
+    pub use crate::launch::{
+        ConfigReloader, Instance, LaunchError, ListenAddress, Listeners, OpenStore, StoreOptions, is_store_missing,
+    };
 }
 
 pub mod service {

@@ -34,7 +34,7 @@ use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
 use output::{Format, print_message};
 use read::{health, history, state, wait, watch, why};
-use server::{backups, partitions, serve, verify};
+use server::{backups, create_store, partitions, serve, verify};
 use settings::{Settings, list_problems};
 use setup::{init, invite, join, new_token};
 use supervisor::ipc;
@@ -157,10 +157,11 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::History(history) => history::run(history).await,
         Command::Watch(watch) => watch::run(watch).await,
         Command::Drain(drain) => drain::run(drain).await,
-        Command::Init(args) => init::run(&args),
+        Command::Init(args) => init::run(&args).await,
         Command::Invite(args) => invite::run(&args).await,
         Command::Join(args) => join::run(args).await,
         Command::NewToken(token) => new_token::run(&token),
+        Command::CreateStore(args) => create_store::run(&args).await,
         Command::Backup(backup) => backups::backup(backup).await,
         Command::Restore(restore) => backups::restore(restore).await,
         Command::Inspect(inspect) => backups::inspect(inspect).await,

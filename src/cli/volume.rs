@@ -20,6 +20,7 @@ pub fn find_remedy(command: &Command) -> Option<String> {
     match command {
         Command::Serve(serve) => find_store_remedy(&serve.store),
         Command::Restore(restore) => find_store_remedy(&restore.store),
+        Command::CreateStore(create) => find_store_remedy(create.store.as_ref()?),
         Command::Init(init) => find_folder_remedy(init.dir.as_deref()?),
         _ => None,
     }

@@ -9,6 +9,9 @@ pub enum LaunchError {
     /// An address cannot be resolved or bound.
     #[error("{0}")]
     Listen(String),
+    /// The store does not exist, and must not be created.
+    #[error("the store does not exist")]
+    StoreMissing,
     #[error(transparent)]
     Directory(#[from] OpenError),
     #[error(transparent)]

@@ -22,7 +22,7 @@ use stores::StoreDirectory;
 pub use error::LaunchError;
 pub use listeners::{ListenAddress, Listeners};
 pub use reload::ConfigReloader;
-pub use stores::{OpenStore, StoreOptions};
+pub use stores::{OpenStore, StoreOptions, is_store_missing};
 
 /// A server that has recovered its locks, but does not accept clients yet.
 pub struct Instance {

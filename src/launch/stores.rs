@@ -1,4 +1,4 @@
-//! Opens the store that a URL names.
+//! Finds and opens the store that a URL names.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use ticketlock_core::sharding::ShardCount;
 use super::error::LaunchError;
 use crate::config::ServerConfig;
 use crate::config::values::StoreUrl;
+use crate::store::file::OpenError;
 use crate::store::{BoxFuture, JournalStore, Logins, MemoryStore, SharedCredentials, Store, etcd, file, postgres};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
@@ -23,7 +24,9 @@ pub struct StoreOptions {
     pub unsynced_lease_max: Option<Duration>,
     /// The URL at which clients reach this server. A shared store publishes it to the other servers.
     pub address: String,
-    /// How long to wait for an unresponsive database.
+    /// Whether a missing store is created. Otherwise, it is an error.
+    pub may_create: bool,
+    /// How long to wait for an unresponsive database, or for a missing store to appear.
     pub wait: Duration,
 }
 
@@ -34,6 +37,7 @@ impl StoreOptions {
             shards: ServerConfig::default().shards,
             unsynced_lease_max: None,
             address: String::new(),
+            may_create: true,
             wait: Duration::ZERO,
         }
     }
@@ -56,7 +60,7 @@ pub(super) struct StoreDirectory {
 }
 
 impl OpenStore {
-    /// Opens the store, and retries for up to `options.wait` while its database is unresponsive.
+    /// Opens the store, and retries for up to `options.wait` while it is missing or its database is unresponsive.
     pub fn open(options: StoreOptions) -> BoxFuture<'static, Result<Self, LaunchError>> {
         // Boxed for the same reason as in `Server::run_boxed`.
         Box::pin(Self::open_with_retries(options))
@@ -67,21 +71,41 @@ impl OpenStore {
         let clock = Clock::new();
         // The problem that was logged last, so that it is not repeated for each attempt.
         let mut logged = String::new();
+        let mut was_missing = false;
         let end = clock.now().after(options.wait);
         loop {
-            let problem = match Self::try_open(&options, credentials.clone()).await {
-                Err(error) if error.is_transient() && clock.now() < end => error.to_string(),
-                result => return result,
+            let error = match Self::try_open(&options, credentials.clone()).await {
+                Ok(opened) => return Ok(opened),
+                Err(error) => error,
             };
-            if problem != logged {
-                tracing::warn!(problem, "waiting for the database");
-                logged = problem;
+            let is_missing = matches!(error, LaunchError::StoreMissing);
+            was_missing |= is_missing;
+            // A new directory is briefly locked, and may have another owner, until its creator has finished.
+            let is_appearing = was_missing
+                && matches!(
+                    error,
+                    LaunchError::Directory(OpenError::InUse { .. } | OpenError::Io { .. })
+                );
+            if !(is_missing || is_appearing || error.is_transient()) || clock.now() >= end {
+                return Err(error);
             }
+
+            let problem = error.to_string();
+            if problem != logged && error.is_transient() {
+                tracing::warn!(problem, "waiting for the database");
+            } else if problem != logged {
+                tracing::warn!(problem, "waiting for the store to be mounted, restored or created");
+            }
+            logged = problem;
             clock.sleep(RETRY_PAUSE).await;
         }
     }
 
     async fn try_open(options: &StoreOptions, credentials: SharedCredentials) -> Result<Self, LaunchError> {
+        if !options.may_create && is_missing(&options.url, &credentials).await? {
+            return Err(LaunchError::StoreMissing);
+        }
+
         let ids = IdSource::system();
         let address = options.address.clone();
         let shards = options.shards;
@@ -120,4 +144,18 @@ impl OpenStore {
             directory: None,
         }
     }
+}
+
+/// Returns true if opening the store would create it. A memory store is never missing.
+pub async fn is_store_missing(url: &StoreUrl) -> Result<bool, LaunchError> {
+    is_missing(url, &SharedCredentials::default()).await
+}
+
+async fn is_missing(url: &StoreUrl, credentials: &SharedCredentials) -> Result<bool, LaunchError> {
+    Ok(match url {
+        StoreUrl::Memory => false,
+        StoreUrl::File(dir) => file::is_missing(dir),
+        StoreUrl::Postgres(url) => !postgres::exists(url, credentials).await?,
+        StoreUrl::Etcd(url) => !etcd::exists(url, credentials).await?,
+    })
 }

@@ -21,6 +21,7 @@ mod jobs;
 mod lock;
 mod logs;
 mod members;
+mod missing_store;
 mod mistakes;
 mod options;
 mod overdue;

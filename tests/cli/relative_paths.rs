@@ -20,11 +20,16 @@ fn serve(file: &Path, working_directory: &Path) -> Command {
     command
 }
 
+fn create_store(file: &Path) {
+    output_of(ticketlock_command().args(["create-store", "--config"]).arg(file), 0);
+}
+
 #[test]
 fn the_store_is_next_to_the_file() {
     let [own, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let file = own.path().join("locks.toml");
     fs::write(&file, "store = 'file:data'\naudit-log = 'audit'").expect("written");
+    create_store(&file);
     let server = ServerProcess::spawn(serve(Path::new("locks.toml"), own.path()).arg("--log=error"));
     check(&server, "lock k --detach --ttl 5m", 0);
     drop(server);
@@ -45,7 +50,7 @@ fn a_store_next_to_the_target_of_a_link_is_not_abandoned() {
     let [own, elsewhere] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let file = own.path().join("locks.toml");
     fs::write(&file, "store = 'file:data'").expect("written");
-    drop(ServerProcess::spawn(&mut serve(&file, own.path())));
+    create_store(&file);
 
     let link = elsewhere.path().join("locks.toml");
     std::os::unix::fs::symlink(&file, &link).expect("linked");

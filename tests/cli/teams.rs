@@ -70,12 +70,12 @@ fn write_files(folder: &TempDir, settings: &str, prefixes: &[&str]) {
         access += &format!("[[rule]]\n{identity}\nprefix = '{prefix}'\nallow = ['acquire', 'inspect']\n");
     }
     fs::write(folder.path().join("access.toml"), access).expect("written");
-    let settings = format!("store = 'file:store'\naccess = 'access.toml'\n{settings}");
+    let settings = format!("access = 'access.toml'\n{settings}");
     fs::write(folder.path().join("ticketlock.toml"), settings).expect("written");
 }
 
 fn serve(folder: &TempDir) -> ServerProcess {
-    let mut serve = serve_command(&["--config=ticketlock.toml"]);
+    let mut serve = serve_command(&["--config=ticketlock.toml", "--store=file:store"]);
     serve.stderr(fs::File::create(folder.path().join("log")).expect("created"));
     ServerProcess::spawn(serve.current_dir(folder))
 }

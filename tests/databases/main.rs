@@ -2,6 +2,7 @@
 
 mod access;
 mod contract;
+mod creation;
 mod credentials;
 mod drain;
 mod etcd;

@@ -90,6 +90,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/server/partitions.rs",
             "src/cli/server/serve.rs",
             "src/cli/server/backups.rs",
+            "src/cli/server/create_store.rs",
             "src/cli/server/mod.rs",
         ],
         words: &[

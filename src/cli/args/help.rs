@@ -16,7 +16,7 @@ Example:
 /// The title of each group, and its subcommands. Subcommands that are in none of these groups come last.
 const GROUPS: [(&str, &str); 6] = [
     ("Common commands", "lock ls show why history serve"),
-    ("Setup", "init invite join"),
+    ("Setup", "init invite join create-store"),
     ("Scripting", "renew unlock wait watch"),
     (
         "Lock administration",

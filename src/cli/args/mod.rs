@@ -17,7 +17,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use ticketlock::internals::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
+use ticketlock::internals::config::values::{
+    StoreUrl, parse_duration, parse_positive, parse_store, parse_store_or_directory,
+};
 
 use clap_complete::engine::ArgValueCompleter;
 
@@ -125,6 +127,13 @@ pub enum Command {
     Join(setup::JoinArgs),
     /// Create a bare access token, without the rules and configuration of `invite`.
     NewToken(super::setup::new_token::NewTokenArgs),
+    /// Create an empty store for a new installation or partition.
+    #[command(
+        after_help = "Example:\n  sudo ticketlock create-store --config /etc/ticketlock.toml\n\n\
+        A server does not create the store that its configuration file names. If you have lost a store, use `ticketlock \
+        restore` instead: an empty one grants locks that are still held, and lets completed jobs run again."
+    )]
+    CreateStore(CreateStoreArgs),
     /// Back up a running server's store to a file.
     Backup(BackupArgs),
     /// Create a new store from a backup.
@@ -235,6 +244,16 @@ pub struct DrainArgs {
     pub output: Format,
     #[command(flatten)]
     pub connection: ConnectionArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CreateStoreArgs {
+    /// Store URL, as in `serve --store`. It must not exist yet. Default: the store in the --config file.
+    #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, value_parser = parse_store)]
+    pub store: Option<StoreUrl>,
+    /// Number of shards, as in `serve --shards`. It cannot be changed later.
+    #[arg(long, env = "TICKETLOCK_SHARDS", default_value = serve::DEFAULT_SHARDS, value_parser = serve::parse_shards)]
+    pub shards: u32,
 }
 
 #[derive(Debug, clap::Args)]

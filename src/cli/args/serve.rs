@@ -14,6 +14,8 @@ use ticketlock_input::has_months;
 use super::limits::LimitArgs;
 use crate::cli::settings::default_store;
 
+pub(super) const DEFAULT_SHARDS: &str = "32";
+
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "Examples:\n  \
     ticketlock serve\n  \
@@ -21,8 +23,8 @@ use crate::cli::settings::default_store;
     When the server is ready, it prints a line with its addresses to standard output. To stop it, send SIGTERM or \
     SIGINT, or run `ticketlock drain`. The server notifies its clients and exits within 10 s.")]
 pub struct ServeArgs {
-    /// Validate the configuration, and exit with 0 if it is valid or 78 if not. This opens neither the ports nor the
-    /// store, so startup can still fail.
+    /// Validate the configuration, and exit with 0 if it is valid or 78 if not. It warns if the configuration file
+    /// names a store that does not exist, but opens neither the ports nor the store, so startup can still fail.
     #[arg(long)]
     pub check_config: bool,
     /// Print the effective configuration as TOML, with the source of each value, and exit.
@@ -91,6 +93,8 @@ pub struct ServeArgs {
     /// memory store loses all locks when the server stops. Default: the directory $XDG_STATE_HOME/ticketlock, or else
     /// ~/.local/state/ticketlock.
     ///
+    /// The server creates a missing store, unless the configuration file names it: see `ticketlock create-store`.
+    ///
     /// For high availability, point several servers at one PostgreSQL database or etcd cluster. One is active, and a
     /// standby takes over if it fails. Add `?partition=NAME` to split the keyspace across several active servers: see
     /// docs/operate/partitions.md.
@@ -128,12 +132,13 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = parse_ttl, hide_short_help = true)]
     pub unsynced_lease_max: Duration,
-    /// How long to wait at startup for an unreachable database. Default: exit immediately.
+    /// How long to wait at startup for an unreachable database, or for the configuration file's store to appear.
+    /// Default: exit immediately.
     #[arg(long, env = "TICKETLOCK_WAIT_FOR_STORE", value_name = "DURATION", value_parser = parse_duration)]
     pub wait_for_store: Option<Duration>,
     /// Number of shards, which process keys in parallel: a power of two from 1 to 1024. It is fixed when the store is
     /// created.
-    #[arg(long, env = "TICKETLOCK_SHARDS", default_value = "32", value_parser = parse_shards)]
+    #[arg(long, env = "TICKETLOCK_SHARDS", default_value = DEFAULT_SHARDS, value_parser = parse_shards)]
     pub shards: u32,
     /// Log format. Logs are written to standard error.
     #[arg(long, env = "TICKETLOCK_LOG_FORMAT", default_value = "text")]
@@ -325,7 +330,7 @@ pub fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
     Ok((key, time))
 }
 
-fn parse_shards(text: &str) -> Result<u32, String> {
+pub(super) fn parse_shards(text: &str) -> Result<u32, String> {
     match text.parse::<u32>() {
         Ok(count) if count.is_power_of_two() && count <= 1024 => Ok(count),
         _ => Err("must be a power of two from 1 to 1024".to_owned()),

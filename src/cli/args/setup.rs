@@ -13,7 +13,8 @@ use crate::cli::invitation::is_endpoint;
 #[command(after_help = "Examples:\n  \
     sudo ticketlock init locks.example.com\n  \
     ticketlock init --dir ~/locks locks.example.com 192.0.2.7\n\n\
-    Existing private keys and configuration are kept, so `init` is safe to rerun. See docs/reference/setup.md.")]
+    Existing private keys and configuration are kept, so `init` is safe to rerun. Only its first run creates the \
+    store. See docs/reference/setup.md.")]
 pub struct InitArgs {
     /// Hostnames or IP addresses at which clients reach this server and its standbys, each with an optional :PORT. List
     /// this host first.

@@ -18,7 +18,7 @@ use ticketlock_core::record::LoadedTicket;
 
 use super::show_store_warnings;
 use super::socket::SocketServer;
-use super::store_owner::create_for_service;
+use super::store_owner::{Heirs, create_for_service, describe_owner};
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
 use crate::cli::output::{
@@ -164,7 +164,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let store = match &args.store {
         StoreUrl::File(dir) => {
             let first_entry = backup.first_entry(&IdSource::system());
-            owner = create_for_service(dir, || Ok(file::create(dir, &first_entry)?))?;
+            owner = create_for_service(dir, Heirs::SystemUsers, || Ok(file::create(dir, &first_entry)?))?;
             if let Some(name) = &backup.partition
                 && backup.is_partial()
             {
@@ -224,14 +224,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             print_line(&format!(
                 "restored the backup; start the server with your usual configuration and the store {store}"
             ))?;
-            match owner {
-                Some(0) => print_line(
-                    "the store is owned by root; if the server runs as another user, change the owner with `chown -R`",
-                )?,
-                Some(user) => print_line(&format!(
-                    "the store is owned by UID {user}; run the server as that user"
-                ))?,
-                None => {}
+            if let Some(owner) = owner {
+                print_line(&describe_owner(owner))?;
             }
             print_line(&format!(
                 "grants will be paused for {} after the start; if all holders have stopped, run \

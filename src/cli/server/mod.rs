@@ -1,6 +1,7 @@
 //! The subcommands that run and check a server and its store.
 
 pub mod backups;
+pub mod create_store;
 pub mod partitions;
 pub mod serve;
 pub mod socket;

@@ -15,13 +15,16 @@ use ticketlock::internals::config::values::StoreUrl;
 use ticketlock::internals::config::{AdminAccess, ServerConfig, TlsFiles};
 use ticketlock::internals::grpc::audit::AuditLog;
 use ticketlock::internals::grpc::tls::Tls;
-use ticketlock::internals::launch::{ConfigReloader, Instance, LaunchError, Listeners, OpenStore, StoreOptions};
+use ticketlock::internals::launch::{
+    ConfigReloader, Instance, LaunchError, Listeners, OpenStore, StoreOptions, is_store_missing,
+};
 use ticketlock::internals::store::file;
 use ticketlock::internals::telemetry::logging::{self, FilterHandle, LogFormat};
 use ticketlock_core::job::RunLimits;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::without_secrets;
 
+use super::create_store::describe_missing;
 use crate::cli::args::{Command, HttpAddress, ServeArgs, SyncMode};
 use crate::cli::client::host_name;
 use crate::cli::exit::{self, ConfigurationError};
@@ -33,6 +36,8 @@ use crate::cli::{output, volume};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// The process exits this long after a shutdown signal, even if the shutdown has not finished.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `--check-config` waits for a database to say whether the store exists.
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// File descriptors reserved for the store, the HTTP server and the log, so that client connections cannot use them up.
 const RESERVED_FILES: u32 = 128;
 
@@ -49,6 +54,9 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     if args.print_config || args.check_config {
         let _log = start_log()?;
         check(&args, &settings).await?;
+        if args.check_config {
+            warn_about_missing_store(&args.store, &settings).await;
+        }
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -111,12 +119,19 @@ async fn serve(
         shards: config.shards,
         unsynced_lease_max: (args.sync == SyncMode::Background).then_some(args.unsynced_lease_max),
         address,
+        may_create: settings.store_file().is_none(),
         wait: args.wait_for_store.unwrap_or_default(),
     };
-    let store = tokio::select! {
+    let opened = tokio::select! {
         biased;
-        opened = OpenStore::open(options) => opened.map_err(classify)?,
+        opened = OpenStore::open(options) => opened,
         () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
+    };
+    let store = match (opened, settings.store_file()) {
+        (Err(LaunchError::StoreMissing), Some(file)) => {
+            return Err(ConfigurationError(anyhow::Error::msg(describe_missing(&args.store, file))).into());
+        }
+        (opened, _) => opened.map_err(classify)?,
     };
     let instance = Instance::start(store, config).await?;
     tracing::info!(url = page, "web UI available");
@@ -148,6 +163,17 @@ fn classify(error: LaunchError) -> anyhow::Error {
         return error.into();
     }
     ConfigurationError(error.into()).into()
+}
+
+/// Only warns, because a configuration is often checked before its volume or database is available.
+async fn warn_about_missing_store(store: &StoreUrl, settings: &Settings) {
+    let Some(file) = settings.store_file() else { return };
+    match tokio::time::timeout(STORE_CHECK_TIMEOUT, is_store_missing(store)).await {
+        Ok(Ok(false)) => {}
+        Ok(Ok(true)) => tracing::warn!("{}", describe_missing(store, file)),
+        Ok(Err(error)) => tracing::warn!("cannot check whether the store exists: {error}"),
+        Err(_) => tracing::warn!("cannot check whether the store exists: the database did not respond in time"),
+    }
 }
 
 fn log_warnings(settings: &Settings) {

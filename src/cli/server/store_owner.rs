@@ -19,6 +19,14 @@ const PEOPLE: RangeInclusive<u32> = 1_000..=60_000;
 const WRITABLE_FOR_ALL: u32 = 0o002;
 const AS_DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
+/// The users who become the owner of a new store inside one of their directories.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Heirs {
+    SystemUsers,
+    /// For `init`, which gives all its files to the owner of their directory.
+    AllUsers,
+}
+
 #[derive(Clone, Copy)]
 struct DirectoryOwner {
     user: u32,
@@ -26,15 +34,19 @@ struct DirectoryOwner {
 }
 
 /// Calls `create`, which writes a store into `path`. If this process is root, returns the user who owns that store.
-pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Option<u32>> {
+pub fn create_for_service(
+    path: &Path,
+    heirs: Heirs,
+    create: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<Option<u32>> {
     if !rustix::process::geteuid().is_root() {
         create()?;
         return Ok(None);
     }
 
     let name = || path.display().to_string();
-    let directory = open_or_create(path).with_context(name)?;
-    let Some(owner) = intended_owner(&directory).with_context(name)? else {
+    let directory = open_or_create(path, heirs).with_context(name)?;
+    let Some(owner) = intended_owner(&directory, heirs).with_context(name)? else {
         create()?;
         return Ok(Some(0));
     };
@@ -54,14 +66,23 @@ pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<(
     Ok(Some(owner.user))
 }
 
+/// Tells root who owns a new store.
+pub fn describe_owner(user: u32) -> String {
+    match user {
+        0 => "the store is owned by root; if the server runs as another user, change the owner with `chown -R`"
+            .to_owned(),
+        _ => format!("the store is owned by UID {user}; run the server as that user"),
+    }
+}
+
 /// Opens a directory. If it or its parents are missing, they are created for their intended owner.
-fn open_or_create(path: &Path) -> io::Result<File> {
+fn open_or_create(path: &Path, heirs: Heirs) -> io::Result<File> {
     let path = std::path::absolute(path)?;
     let missing = Vec::from_iter(path.ancestors().take_while(|ancestor| !ancestor.exists()));
     for new in missing.into_iter().rev() {
         DirBuilder::new().recursive(true).mode(0o700).create(new)?;
         let directory = File::from(open(new, AS_DIRECTORY, Mode::empty())?);
-        if let Some(owner) = intended_owner(&directory)? {
+        if let Some(owner) = intended_owner(&directory, heirs)? {
             fchown(&directory, Some(owner.user), Some(owner.group))?;
         }
         parent_of(&directory)?.sync_all()?;
@@ -69,14 +90,15 @@ fn open_or_create(path: &Path) -> io::Result<File> {
     Ok(open(&path, AS_DIRECTORY, Mode::empty())?.into())
 }
 
-/// Returns the directory's owner or, if that is root, the system user who owns its parent. Returns `None` if the store
-/// should stay with root.
-fn intended_owner(directory: &File) -> io::Result<Option<DirectoryOwner>> {
+/// Returns the directory's owner or, if that is root, the owner of its parent if that is among `heirs`. Returns `None`
+/// if the store should stay with root.
+fn intended_owner(directory: &File, heirs: Heirs) -> io::Result<Option<DirectoryOwner>> {
     let mut found = directory.metadata()?;
     if found.uid() == 0 {
         found = parent_of(directory)?.metadata()?;
         let is_shared = found.mode() & WRITABLE_FOR_ALL != 0;
-        if found.uid() == 0 || PEOPLE.contains(&found.uid()) || is_shared {
+        let is_heir = heirs == Heirs::AllUsers || !PEOPLE.contains(&found.uid());
+        if found.uid() == 0 || !is_heir || is_shared {
             return Ok(None);
         }
     }

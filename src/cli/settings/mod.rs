@@ -17,12 +17,13 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use ticketlock::internals::config::values::StoreUrl;
 use ticketlock_input::invitation::comparable_url;
 use ticketlock_input::{MONTHS, has_months, read_text, shown_path, without_secrets};
 
 use super::args::connection::client_files;
 use super::args::mix_ups::with_tip;
-use super::args::{Args, help, leading_options, parse_overdue_after};
+use super::args::{self, Args, ServeArgs, help, leading_options, parse_overdue_after};
 use super::invitation::{self, INVITATION_VARIABLE};
 pub use file::text_of;
 pub use image_store::{IMAGE_STORE, has_image_store, is_database};
@@ -37,9 +38,11 @@ pub struct Settings {
     pub problems: Vec<String>,
     /// Messages about what is allowed, but probably a mistake.
     pub warnings: Vec<String>,
-    /// A conflict between the configured database and the container image's store. It only stops `serve`; other
-    /// subcommands use the configured database.
+    /// A conflict between the configured store and the container image's store. It only stops `serve`; other
+    /// subcommands use the configured store.
     pub store_conflict: Option<String>,
+    /// True if the configuration file names the same store as the container image's variable.
+    file_names_image_store: bool,
     /// The options of the subcommand, with their values.
     values: Vec<OptionValue>,
     /// Maps an option's name to where it was set: a command-line option, a variable, or a file and line.
@@ -104,6 +107,22 @@ impl Settings {
             }
         }
         Ok((args, settings))
+    }
+
+    /// Returns the settings that `serve` would have with this configuration file.
+    pub fn of_server(config: Option<&Path>) -> anyhow::Result<(Box<ServeArgs>, Self)> {
+        let mut words = vec![OsString::from("ticketlock"), "serve".into()];
+        if let Some(config) = config {
+            words.extend(["--config".into(), config.into()]);
+        }
+        let (parsed, settings) = Self::read(words)?;
+        match parsed.command {
+            args::Command::Serve(server) if settings.problems.is_empty() => Ok((server, settings)),
+            _ => anyhow::bail!(
+                "cannot load the server configuration: {}",
+                list_problems(&settings.problems)
+            ),
+        }
     }
 
     /// Returns the URLs of a subcommand that connects to a server.
@@ -240,17 +259,25 @@ impl Settings {
         let Some(source) = self.sources.get("store") else {
             return command;
         };
-        match image_store::find_overridden(&command, given) {
-            Some(store) if is_database(&store) => {
-                self.store_conflict = Some(image_store::describe_conflict(source));
-                command.mut_arg("store", without_variable)
+        let Some(store) = image_store::find_configured(&command, given) else {
+            return command;
+        };
+        match store {
+            _ if image_store::is_image_store(&store) => {
+                self.file_names_image_store = true;
+                return command;
             }
-            Some(store) if image_store::is_used_folder(&store) => {
+            StoreUrl::Memory => return command,
+            StoreUrl::File(_) if image_store::has_used_volume() => {
                 self.warnings.push(image_store::describe_unused(source));
-                command
+                return command;
             }
-            _ => command,
+            StoreUrl::File(_) => self.store_conflict = Some(image_store::describe_directory_conflict(source)),
+            StoreUrl::Postgres(_) | StoreUrl::Etcd(_) => {
+                self.store_conflict = Some(image_store::describe_database_conflict(source));
+            }
         }
+        command.mut_arg("store", without_variable)
     }
 
     /// Parses the arguments. The parser stops at the first invalid value, so this notes the problem, removes that
@@ -326,6 +353,13 @@ impl Settings {
         !self.sources.contains_key(name)
     }
 
+    /// Returns the configuration file if it names the store, and no option or variable of the user overrides that.
+    pub fn store_file(&self) -> Option<&Path> {
+        let file = self.files.last()?;
+        let names_store = self.file_names_image_store || is_in_file(self.source("store"));
+        names_store.then_some(file)
+    }
+
     /// If the default endpoint is used although configuration files were read, returns a note for each file saying that
     /// it sets no endpoint.
     pub fn explain_default_endpoint(&self) -> Vec<String> {
@@ -357,7 +391,7 @@ impl Settings {
                 toml::Value::String(value).to_string()
             };
             let source = match self.sources.get(name) {
-                Some(source) if source.contains(", line ") => "  # configuration file".to_owned(),
+                Some(source) if is_in_file(source) => "  # configuration file".to_owned(),
                 Some(source) => format!("  # {source}"),
                 None => String::new(),
             };
@@ -403,6 +437,10 @@ fn describe_missing_endpoint(file: &Path) -> String {
         ),
         None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to that file"),
     }
+}
+
+fn is_in_file(source: &str) -> bool {
+    source.contains(", line ")
 }
 
 fn is_endpoint(option: &Arg) -> bool {

@@ -1,7 +1,8 @@
 //! The `ticketlock init` subcommand, which creates the missing files and settings that a server needs to accept remote
 //! clients.
 //!
-//! Order: each file is written after those that it depends on, so the next run completes an interrupted one.
+//! Order: each file is written after those that it depends on, so the next run completes an interrupted one. Only
+//! the run that creates the CA creates the store, because a later one cannot tell a new store from a lost one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,6 +22,7 @@ use super::settings_file::SettingsFile;
 use crate::cli::args::ListenAddress;
 use crate::cli::args::setup::InitArgs;
 use crate::cli::output::{print_line, print_message, shell_word};
+use crate::cli::server::create_store::{create_if_new, creation_command};
 use crate::cli::settings::{IMAGE_STORE, has_image_store, is_database};
 
 const EMPTY_ACCESS: &str =
@@ -30,7 +32,7 @@ const MADE_BY_HAND: &str = "To use your own certificate, skip `init` and run `ti
 /// The content of the files that have to be written, by their names.
 type NewFiles = BTreeMap<&'static str, String>;
 
-pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     ensure!(
         args.config.is_none(),
         "--config: not supported by `init`; use --dir to choose where it writes the configuration"
@@ -57,6 +59,8 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let mut client = SettingsFile::read(&layout.file(CLIENT_SETTINGS))?;
     check_tls_settings(&layout, &server)?;
     let mut new_files = plan_certificates(&layout, args)?;
+    // A standby has a copy of the CA, and a server whose CA is being replaced is already configured for TLS.
+    let is_new_installation = new_files.contains_key(AUTHORITY) && server.get("tls-cert").is_none();
     if !args.renew {
         add_server_settings(&layout, args, &mut server);
         guard_standby(&layout, args, &mut server)?;
@@ -95,6 +99,9 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         server.save(for_server)?;
     }
 
+    if is_new_installation {
+        create_store(&layout, args).await;
+    }
     if args.dir.is_none() && !args.renew {
         enable_service()?;
     }
@@ -102,6 +109,22 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     describe_authority(&layout, &new_files)?;
     print_line(&next_steps(&layout, args))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A failure is only a warning, because the database may be set up later.
+async fn create_store(layout: &Layout, args: &InitArgs) {
+    match create_if_new(&layout.settings).await {
+        Ok(Some(0)) if args.dir.is_none() => print_message(
+            "warning: the store is owned by root, like its parent directory; give it to the service with `sudo chown -R \
+             ticketlock: DIR`",
+        ),
+        Ok(_) => {}
+        Err(error) => print_message(&format!(
+            "warning: failed to create the store: {error:#}. Unless the store already exists, fix this and run `{}` \
+             before you start the server",
+            creation_command(&layout.settings)
+        )),
+    }
 }
 
 /// Returns the group of the packaged service, which may read its key and the access file, but not change them.

@@ -2,7 +2,6 @@
 //!
 //! They are recorded in the store of a running server if all servers share it, and otherwise in the access file.
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,14 +19,14 @@ use super::destination::{self, Destination};
 use super::layout::Layout;
 use super::running_server;
 use super::secret_output::print_secret;
+use crate::cli::args::ServeArgs;
 use crate::cli::args::connection::is_forbidden;
 use crate::cli::args::setup::InviteArgs;
-use crate::cli::args::{Command, ServeArgs};
 use crate::cli::invitation::Invitation;
 use crate::cli::output::{
     counted, header, print_line, print_message, printable, quoted_name, shell_word, table, time_text,
 };
-use crate::cli::settings::{FILE_VARIABLE, Settings, list_problems};
+use crate::cli::settings::{FILE_VARIABLE, Settings};
 
 const NO_SERVER: &str =
     "no server with this configuration responds on its admin socket, or it has not been upgraded yet";
@@ -162,7 +161,7 @@ fn print_copy_reminder(path: &Path) {
 
 /// Reads the server's configuration file and environment variables as `serve` does.
 fn read_server_settings(args: &InviteArgs, layout: &Layout) -> anyhow::Result<Box<ServeArgs>> {
-    let mut words: Vec<OsString> = vec!["ticketlock".into(), "serve".into()];
+    let mut config = None;
     let variable = std::env::var_os(FILE_VARIABLE).unwrap_or_default();
     let is_packaged = variable.is_empty() && layout.settings.exists();
     if args.config.is_some() || args.dir.is_some() || is_packaged {
@@ -172,18 +171,11 @@ fn read_server_settings(args: &InviteArgs, layout: &Layout) -> anyhow::Result<Bo
             "no permission to read the server configuration in {}; run this command with sudo",
             file.display()
         );
-        words.push("--config".into());
-        words.push(file.into());
+        config = Some(file.as_path());
     }
 
-    let (parsed, settings) = Settings::read(words)?;
-    match parsed.command {
-        Command::Serve(server) if settings.problems.is_empty() => Ok(server),
-        _ => bail!(
-            "cannot load the server configuration: {}",
-            list_problems(&settings.problems)
-        ),
-    }
+    let (server, _) = Settings::of_server(config)?;
+    Ok(server)
 }
 
 async fn create(

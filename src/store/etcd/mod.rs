@@ -40,7 +40,7 @@ use crate::system::random::IdSource;
 use compaction::{Compactor, HEADER_BYTES_MAX, history_bytes};
 use hedged_write::hedged_write;
 use prefixes::EtcdJournals;
-use requests::{check_version, driver_error, exists, if_permitted, is_permission_denied, no_keys, put_key, read_key};
+use requests::{check_version, driver_error, if_permitted, is_permission_denied, no_keys, put_key, read_key};
 use reserve::Reserve;
 use url::ClusterUrl;
 
@@ -89,6 +89,12 @@ pub async fn open(
     let probe = prefixes.login_probe()?;
     let logins = store.logins(prefixes.into_credential_check()?, probe);
     Ok((store, logins))
+}
+
+/// Returns whether the journal that `url` names exists.
+pub async fn exists(url: &str, credentials: &SharedCredentials) -> Result<bool, DriverError> {
+    let driver = EtcdDriver::of(url, credentials, None, None)?;
+    Ok(driver.read_newest().await?.is_some())
 }
 
 /// Returns the journals at `url`, for restores and for the partition assignment.
@@ -341,7 +347,7 @@ impl EtcdDriver {
         let next_number = self.key_prefix_of(KeyKind::Entry, id.number + 1);
         let mut request = TxnRequest {
             compare: vec![
-                exists(self.key(KeyKind::Entry, after)),
+                requests::exists(self.key(KeyKind::Entry, after)),
                 no_keys(same_number.into(), next_number.into()),
             ],
             success: self.put_entry(id, entry).await?,
@@ -451,7 +457,7 @@ impl JournalDriver for EtcdDriver {
             Operation::DeleteRange(DeleteRangeRequest { key, range_end }).into()
         };
         let request = TxnRequest {
-            compare: vec![exists(self.key(KeyKind::Entry, because))],
+            compare: vec![requests::exists(self.key(KeyKind::Entry, because))],
             success: vec![delete(KeyKind::Entry), delete(KeyKind::Part)],
             failure: Vec::new(),
         };

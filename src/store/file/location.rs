@@ -14,6 +14,15 @@ pub fn exists(dir: &Path) -> bool {
         .any(|name| dir.join(name).metadata().is_ok_and(|file| file.len() > 0))
 }
 
+/// True if the directory certainly has no database. Unlike [`exists`], this ignores what a failed restore leaves behind.
+/// A directory that cannot be read does not count, so that opening it reports the real error.
+#[must_use]
+pub fn is_missing(dir: &Path) -> bool {
+    [DATABASE, OLD_DATABASE]
+        .iter()
+        .all(|name| dir.join(name).try_exists().is_ok_and(|exists| !exists))
+}
+
 /// Resolves a configured store path. Returns the path as given if it contains a store, and otherwise with surrounding
 /// whitespace trimmed. Fails with an explanation if the path holds no store and is empty or looks like a mistake.
 pub fn resolve(dir: &Path) -> Result<PathBuf, &'static str> {

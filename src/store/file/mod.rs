@@ -28,7 +28,7 @@ use error::{io_error, open_error};
 
 pub use conversion::Conversion;
 pub use error::OpenError;
-pub use location::{exists, resolve};
+pub use location::{exists, is_missing, resolve};
 
 /// Rejects a version 0.1 store, and warns about a path that looks mistyped. Writes nothing.
 pub fn check(dir: &Path) -> Result<(), OpenError> {

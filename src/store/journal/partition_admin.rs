@@ -197,6 +197,14 @@ impl<J: Journals> Database<J> {
         if is_created { Ok(()) } else { Err(exists()) }
     }
 
+    /// Creates an empty journal for the partition that the URL names, and the assignment if it is the first one.
+    pub async fn create_empty(&self, first_entry: &[u8], ids: &IdSource) -> Result<(), DriverError> {
+        if self.partition_for_server(ids).await?.was_lost {
+            return Err(rejection(ASSIGNMENT_LOST.to_owned()));
+        }
+        self.create(first_entry).await
+    }
+
     /// Restores a backup into the journal that the URL names, and creates the assignment if it is missing. May raise
     /// `backup.tokens_above`.
     pub async fn restore(&self, backup: &mut Backup<'_>, ids: &IdSource) -> Result<(), DriverError> {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_postgres::{Connection, warn_about_second_table};
 use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 use tokio_postgres::{SimpleQueryMessage, Statement};
 
 use crate::store::journal::{
@@ -99,6 +100,17 @@ pub async fn open(
     let check = new_driver()?.database.into_credential_check();
     let logins = store.logins(check, new_driver()?.database.into_login_probe());
     Ok((store, logins))
+}
+
+/// Returns whether the journal that `url` names exists.
+pub async fn exists(url: &str, credentials: &SharedCredentials) -> Result<bool, DriverError> {
+    let driver = PostgresDriver::of(url, credentials, None)?;
+    let connection = driver.database.connect(START_TIMEOUT).await?;
+    let query = "select to_regclass($1) is not null";
+    let table = [(&driver.table as _, Type::TEXT)];
+    let rows = tokio::time::timeout(START_TIMEOUT, connection.client.query_typed(query, &table)).await;
+    let rows = rows.map_err(|_| timed_out())?.map_err(|error| driver_error(&error))?;
+    Ok(rows.iter().any(|row| row.get(0)))
 }
 
 /// Returns the journals at `url`, for restores and for the partition assignment.

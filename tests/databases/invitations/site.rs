@@ -34,8 +34,10 @@ impl Site {
             DatabaseKind::Etcd => format!("etcd://127.0.0.1:{}", database.port),
             _ => database.postgres_url(),
         };
+        let first = Host::new(&store);
+        first.run("create-store --config=ticketlock.toml", 0);
         Self {
-            first: Host::new(&store),
+            first,
             second: Host::new(&store),
             store,
             database,

@@ -26,6 +26,7 @@ from installation.hosts import (
 )
 
 NIGHTS = 20
+START_ALONE = "ticketlock create-store --config /etc/ticketlock.toml; systemctl enable --now ticketlock"
 *ON_SERVER, ON_OTHERS, JOIN, CHECK = blocks("docs/start/server.md", SHELL)
 (CRON_JOB,) = blocks("docs/guides/scheduled-jobs.md", "sh", "With cron")
 
@@ -95,10 +96,14 @@ class PackagesTest(HostsTest):
         root.fail(69, "ticketlock lock jobs/nightly --no-wait -- touch ran")
         self.assertFalse((host.root / "root/ran").exists())
 
+        root.fail(1, "systemctl start ticketlock")
+        host.run("systemctl stop ticketlock; systemctl reset-failed")
+        self.assertEqual(host.run("ls -A /var/lib/ticketlock"), "")
+
         host.run("ticketlock init --dir locks locks.example.com")
         self.assertEqual(service_state(host), ("disabled", "inactive"))
 
-        (for_one_host,) = re.findall(r"'(sudo systemctl .*)'", printed)
+        (for_one_host,) = re.findall(r"'(sudo ticketlock create-store .*)'", printed)
         host.run(f"{for_one_host}; ticketlock lock jobs/nightly --quiet -- true")
         self.assertEqual(service_state(host), ("enabled", "active"))
 
@@ -108,7 +113,7 @@ class PackagesTest(HostsTest):
         host.run(f"{install}; dpkg --remove ticketlock; {install}")
         self.assertEqual(service_state(host), ("disabled", "inactive"))
 
-        host.run(f"""systemctl enable --now ticketlock; token=$(ticketlock lock demo --detach --ttl 10m)
+        host.run(f"""{START_ALONE}; token=$(ticketlock lock demo --detach --ttl 10m)
             dpkg --remove ticketlock; {install}; ticketlock unlock demo --token "$token" """)
         host.run(f"dpkg --purge ticketlock; {install}")
         self.assertEqual(service_state(host), ("disabled", "inactive"))
@@ -165,7 +170,7 @@ class PackagesTest(HostsTest):
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
         invitation = set_up_server(Account(self, server, "root"))
         others[0].run(
-            "apt install -y ./ticketlock_*.deb; systemctl enable --now ticketlock"
+            f"apt install -y ./ticketlock_*.deb; {START_ALONE}"
         )
         self.assertIn(
             "no endpoint is set",
@@ -209,6 +214,7 @@ class PackagesTest(HostsTest):
             host.root / "root/earlier.deb",
         )
         host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
+            if ticketlock help create-store; then ticketlock create-store --config /etc/ticketlock.toml; fi
             systemctl enable --now ticketlock
             token=$(ticketlock lock demo --detach --ttl 10m); echo '# mine' >>/etc/ticketlock.toml
             dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml

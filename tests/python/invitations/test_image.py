@@ -81,6 +81,14 @@ class ImageTest(unittest.TestCase):
         self.assertIn("overrides it", self.first.run(*SERVE, "--check-config"))
         self.first.run(*HEALTH, f"--endpoint=http://{self.first.address}", status=69)
 
+    def test_an_unused_volume_does_not_replace_another_folder(self) -> None:
+        container = Container(self)
+        container.setup.mkdir(parents=True)
+        (container.setup / "ticketlock.toml").write_text("store = 'file:/data/own'")
+        self.assertIn("would override it", container.run(*SERVE, status=78))
+        self.assertEqual(list(container.setup.parent.iterdir()), [container.setup])
+        container.serve("--store=file:/data/own", "--admin-socket=/data/admin.sock")
+
     def test_the_manual_restores_a_backup(self) -> None:
         backup, restore = blocks("docs/start/docker.md", "sh", "Container image")
         _stop, move, restore, _start = restore.strip().splitlines()
@@ -90,6 +98,7 @@ class ImageTest(unittest.TestCase):
 
         script = shlex.split(move)[-1].replace("/data", "data")
         run("sh", "-c", script, cwd=self.first.root)
+        self.assertIn("does not exist", self.first.run(*SERVE, status=78))
         self.assertNotIn(
             "warning", self.first.run(*restore.partition(" ticketlock ")[2].split())
         )

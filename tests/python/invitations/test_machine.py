@@ -97,6 +97,15 @@ class MachineTest(unittest.TestCase):
         output = self.run_as("root", "init 127.0.0.1")
         self.assertRegex(output, "no such unit.*sudo systemctl enable ticketlock")
 
+    def test_the_new_store_belongs_to_the_owner_of_the_directory(self) -> None:
+        folder = self.root / "person"
+        folder.mkdir()
+        shutil.chown(folder, 1234, 1234)
+        self.run_as("root", f"init --dir {folder} localhost")
+        store = folder / "store"
+        owners = {path.stat().st_uid for path in (store, *store.iterdir())}
+        self.assertEqual(owners, {1234})
+
     def test_a_holder_keeps_its_lock_through_the_renewal(self) -> None:
         for name, mode in (".", 0o750), ("access.toml", 0o600), ("server.pem", 0o400):
             shutil.chown(

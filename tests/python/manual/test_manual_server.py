@@ -42,6 +42,7 @@ class ProductionTest(LocalTest):
         )
         self.output_of(self.localised(check))
 
+        self.output_of("ticketlock create-store --config ticketlock.toml")
         self.site.server.stop()
         self.site.serve(self.localised(check).removesuffix(" --check-config"))
         self.variables["TICKETLOCK_CONFIG"] = "client.toml"

@@ -4,7 +4,9 @@ import re
 
 from manual.examples import LocalTest, ManualTest, blocks, section
 from support.commands import run
+from support.etcd import ETCD, ETCDCTL
 from support.paths import ROOT
+from support.postgres import ENVIRONMENT
 
 MONITORING = "docs/operate/monitoring.md"
 TROUBLESHOOTING = "docs/operate/troubleshooting.md"
@@ -97,7 +99,15 @@ class MessagesTest(LocalTest):
         )
 
     def test_messages_of_servers_that_do_not_start(self) -> None:
+        libraries = {"LD_LIBRARY_PATH": ENVIRONMENT["LD_LIBRARY_PATH"]}
+        etcd = self.start(f"exec '{ETCD}' --data-dir=etcd", **libraries)
+        etcd.expect("serving .*client (requests|traffic)")
+        self.output_of(f"'{ETCDCTL}' put other value", **libraries)
+        (self.folder / "missing.toml").write_text("store = 'file:missing'")
+
         self.check_messages(
             "The server does not start",
-            "ticketlock serve; ticketlock serve --listen :9476",
+            """ticketlock serve; ticketlock serve --listen :9476
+            export TICKETLOCK_LISTEN=127.0.0.1:0 TICKETLOCK_HTTP=off
+            ticketlock serve --config missing.toml; ticketlock serve --store etcd://127.0.0.1:2379""",
         )
