@@ -1,12 +1,13 @@
 //! Compacts etcd's revision history, which would otherwise grow until the cluster reaches its space quota.
 //!
 //! Compaction is cluster-wide, and other applications need recent revisions to resume their watches, so it normally
-//! keeps the last [`RETENTION`] of history. It only compacts up to the current revision when this journal's own history
-//! exceeds [`HISTORY_BYTES_MAX`], or a lower limit while the cluster is nearly full.
+//! keeps the last [`RETENTION`] of history. When this journal's own history reaches [`HISTORY_BYTES_MAX`] sooner, it
+//! discards the older half. It only compacts up to the current revision while the cluster is nearly full.
 //!
 //! Appends also persist the size of that history in etcd. Otherwise, servers that restart more often than every
 //! [`RETENTION`] would never compact.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::system::clock::Clock;
 
 const RETENTION: Duration = Duration::from_secs(5 * 60);
 const HISTORY_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// How much history lies between two revisions to which a compaction for size can go.
+const MARK_STEP_BYTES: u64 = 1024 * 1024;
 /// Replaces `HISTORY_BYTES_MAX` while the cluster is too full to hold the reserve (see `reserve.rs`).
 const HISTORY_BYTES_MAX_IF_FULL: u64 = 256 * 1024;
 /// The persisted history size is rounded up to a multiple of this, so that few appends have to update it.
@@ -69,6 +72,7 @@ impl Compactor {
         let mut history = self.history.lock();
         history.stored_bytes = None;
         history.sample = None;
+        history.marks.clear();
     }
 
     /// Returns the operation that reads or updates the persisted history size, if an append of `added_bytes` needs one.
@@ -149,6 +153,9 @@ struct History {
     stored_bytes: Option<u64>,
     /// The first revision seen since the last compaction. It becomes the next compaction target after `RETENTION`.
     sample: Option<Sample>,
+    /// Revisions that are `MARK_STEP_BYTES` apart, oldest first. The first is the target of a compaction for size: the
+    /// newest one that keeps half of `HISTORY_BYTES_MAX`, or else the oldest that this server has seen.
+    marks: VecDeque<Sample>,
     /// The earliest time at which the next compaction may start. `NEVER` while one is running.
     next_attempt: Time,
 }
@@ -170,17 +177,15 @@ impl History {
             seen_at: now,
         };
         let sample = *self.sample.get_or_insert(current);
+        let halfway = self.update_marks(current);
         if now < self.next_attempt {
             return None;
         }
 
-        let bytes_max = if has_reserve {
-            HISTORY_BYTES_MAX
-        } else {
-            HISTORY_BYTES_MAX_IF_FULL
-        };
-        let target = if self.bytes >= bytes_max {
+        let target = if !has_reserve && self.bytes >= HISTORY_BYTES_MAX_IF_FULL {
             current
+        } else if self.bytes >= HISTORY_BYTES_MAX {
+            halfway
         } else if now.since(sample.seen_at) >= RETENTION {
             sample
         } else {
@@ -190,7 +195,27 @@ impl History {
         Some(target)
     }
 
+    /// Returns the first of `marks`.
+    fn update_marks(&mut self, current: Sample) -> Sample {
+        let is_behind = |mark: &Sample, bytes| current.bytes.saturating_sub(mark.bytes) >= bytes;
+        if self.marks.back().is_none_or(|last| is_behind(last, MARK_STEP_BYTES)) {
+            self.marks.push_back(current);
+        }
+        while self
+            .marks
+            .get(1)
+            .is_some_and(|second| is_behind(second, HISTORY_BYTES_MAX / 2))
+        {
+            self.marks.pop_front();
+        }
+        self.marks.front().copied().unwrap_or(current)
+    }
+
     fn finish_compaction(&mut self, target: Sample) {
+        self.marks.retain(|mark| mark.revision > target.revision);
+        for mark in &mut self.marks {
+            mark.bytes = mark.bytes.saturating_sub(target.bytes);
+        }
         self.bytes = self.bytes.saturating_sub(target.bytes);
         self.sample = None;
         self.next_attempt = Time::default();
@@ -227,10 +252,28 @@ mod tests {
         assert!(compactions.iter().all(|(second, target)| second - target == 300));
     }
 
-    /// Goal: the size limit, which is lower without the reserve, takes precedence over the retention.
+    /// Goal: the size limit takes precedence over the retention, but every compaction keeps the newer 8 MiB.
     #[test]
-    fn a_large_history_is_compacted_to_the_current_revision() {
-        assert_eq!(compactions(1024 * 1024, true).first(), Some(&(15, 15)));
+    fn a_large_history_loses_its_older_half() {
+        let compactions = compactions(1024 * 1024, true);
+        assert_eq!(compactions.get(..2), Some(&[(15, 7), (23, 15)][..]));
+        assert!(compactions.iter().all(|(second, target)| second - target == 8));
+    }
+
+    /// Goal: near the rate at which five minutes fill the limit, no compaction keeps less than half of it.
+    #[test]
+    fn the_two_limits_together_keep_half() {
+        for entry_bytes in [30_000, 50_000, 55_000, 60_000] {
+            for (second, target) in compactions(entry_bytes, true) {
+                let kept_bytes = (second - target).unsigned_abs() * entry_bytes;
+                assert!(kept_bytes >= HISTORY_BYTES_MAX / 2, "{entry_bytes}: {second}, {target}");
+            }
+        }
+    }
+
+    /// Goal: without the reserve, the limit is lower, and no history is kept.
+    #[test]
+    fn a_full_cluster_is_compacted_to_the_current_revision() {
         assert_eq!(compactions(64 * 1024, false).first(), Some(&(3, 3)));
     }
 }

@@ -9,6 +9,7 @@
 
 mod compaction;
 mod hedged_write;
+mod neighbours;
 mod pages;
 mod prefixes;
 mod requests;
@@ -37,8 +38,10 @@ use crate::store::{Logins, SharedCredentials};
 use crate::sync::{Handle, Mutex};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
+use crate::text::quoted_name;
 use compaction::{Compactor, HEADER_BYTES_MAX, history_bytes};
 use hedged_write::hedged_write;
+use neighbours::find_foreign_key;
 use prefixes::EtcdJournals;
 use requests::{check_version, driver_error, if_permitted, is_permission_denied, no_keys, put_key, read_key};
 use reserve::Reserve;
@@ -135,6 +138,8 @@ pub struct EtcdDriver {
     partition: String,
     /// `None` with `compact=off`, which leaves compaction to the operator.
     compactor: Option<Compactor>,
+    /// True if the URL has `compact=`.
+    is_compaction_chosen: bool,
     client: Mutex<Option<Client>>,
     appended: Mutex<Appended>,
     /// How many entries the next read asks for.
@@ -167,6 +172,8 @@ impl EtcdDriver {
         let own_store = || Arc::new(KnownStore::new(format!("{prefix}{NEWEST}"), EntryHeader::store_id_in));
         let store = store.unwrap_or_else(own_store);
         let maintenance = Maintenance::default();
+        // A full etcd would stop all its applications, so compaction is the default.
+        let compacts = url.compacts.unwrap_or(true);
 
         Ok(Self {
             reserve: Reserve::new(
@@ -174,10 +181,11 @@ impl EtcdDriver {
                 &url.credentials,
                 Arc::clone(&store),
                 &prefix,
-                url.compacts,
+                compacts,
                 maintenance.clone(),
             ),
-            compactor: url.compacts.then(|| Compactor::new(&prefix, maintenance.clone())),
+            compactor: compacts.then(|| Compactor::new(&prefix, maintenance.clone())),
+            is_compaction_chosen: url.compacts.is_some(),
             config: url.config,
             credentials: url.credentials,
             store,
@@ -220,6 +228,7 @@ impl EtcdDriver {
         }
 
         self.check_compaction().await?;
+        self.check_neighbours().await?;
 
         let voters = client.hedged(|member| async move { if_permitted(member.voter_count().await) });
         Ok(match voters.await.map_err(|error| driver_error(&error))? {
@@ -249,6 +258,23 @@ impl EtcdDriver {
         Err(DriverError::Failed(format!(
             "this etcd is compacted by a Kubernetes API server (it has the key {KUBERNETES_COMPACTION_KEY}); \
              use a separate etcd, or add compact=off to the store URL"
+        )))
+    }
+
+    /// Fails if the journal does not exist yet, and would discard other applications' history without being told to.
+    async fn check_neighbours(&self) -> Result<(), DriverError> {
+        if self.is_compaction_chosen || self.read_newest().await?.is_some() {
+            return Ok(());
+        }
+        let found = find_foreign_key(&self.client()?, &self.prefix).await;
+        let Some(key) = found.map_err(|error| driver_error(&error))? else {
+            return Ok(());
+        };
+        Err(DriverError::Failed(format!(
+            "cannot create the store: this etcd has keys of another application, such as {}, and compacting it would \
+             discard their history too. Add compact=off to the store URL if etcd compacts itself, or compact=on to let \
+             Ticketlock compact it; see docs/reference/stores.md#compaction-and-space-quota",
+            quoted_name(&String::from_utf8_lossy(&key))
         )))
     }
 

@@ -10,7 +10,7 @@ use ticketlock_input::{NOT_UTF8, read_password};
 use crate::store::SharedCredentials;
 use crate::store::journal::Partition;
 
-const PARAMETERS: [&str; 8] = [
+const PARAMETERS: [&str; 9] = [
     "prefix=",
     "partition=",
     "password_file=",
@@ -18,6 +18,7 @@ const PARAMETERS: [&str; 8] = [
     "ca_file=",
     "cert_file=",
     "key_file=",
+    "compact=on",
     "compact=off",
 ];
 
@@ -28,7 +29,8 @@ pub(super) struct ClusterUrl {
     pub(super) prefix: String,
     /// The partition name, or empty if the store is not partitioned.
     pub(super) partition: String,
-    pub(super) compacts: bool,
+    /// Whether the server compacts etcd, if the URL says so.
+    pub(super) compacts: Option<bool>,
 }
 
 impl ClusterUrl {
@@ -44,7 +46,7 @@ impl ClusterUrl {
         let mut cert_file = None;
         let mut key_file = None;
         let mut prefix = "ticketlock/".to_owned();
-        let mut compacts = true;
+        let mut compacts = None;
         let mut has_tls = false;
         let mut partition = String::new();
         for (parameter, number) in parameters.split('&').filter(|text| !text.is_empty()).zip(1..) {
@@ -59,7 +61,8 @@ impl ClusterUrl {
                 ("ca_file", path) => ca_file = Some(Path::new(path)),
                 ("cert_file", path) => cert_file = Some(Path::new(path)),
                 ("key_file", path) => key_file = Some(Path::new(path)),
-                ("compact", "off") => compacts = false,
+                ("compact", "on") => compacts = Some(true),
+                ("compact", "off") => compacts = Some(false),
                 _ => {
                     return Err(format!(
                         "unknown or invalid parameter at position {number}; the supported parameters are {}",

@@ -34,7 +34,7 @@ class CompactionTest(EtcdScene):
             )
         self.assertGreater(self.revision(), 10_000)
 
-        churn(self.serve_active(), pairs=50)
+        churn(self.serve_active(parameters="?compact=on"), pairs=50)
         self.assertFalse(self.is_compacted(2))
 
     def test_frequent_restarts_do_not_prevent_compaction(self):
