@@ -152,7 +152,8 @@ pub enum Command {
     #[command(
         after_help = "The first line describes the active server. With -o json, the `endpoints` list shows the role of \
         every other endpoint: STANDBY, ACTIVE, or UNREACHABLE after 2s without a response.\n\n\
-        Exit status: 0 the active server is ready, 69 it is not. Other endpoints do not affect the status."
+        Exit status: 0 the active server is ready, 69 it is not, or two endpoints have different stores or are \
+        both active for one partition. An unreachable standby does not affect the status."
     )]
     Health(HealthArgs),
     /// Print the version.

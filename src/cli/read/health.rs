@@ -2,6 +2,7 @@
 //! the warnings of all endpoints.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -16,10 +17,13 @@ use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::json::ms;
 use crate::cli::output::servers::{server_json, server_line, state_word};
-use crate::cli::output::{Format, print_json, print_line, printable, short_duration};
+use crate::cli::output::{Format, print_json, print_line, print_message, printable, short_duration};
 use crate::cli::server::socket::SocketServer;
 
-/// The server that clients would use. Only this one decides the exit status.
+/// A server that has been replaced steps down within this time after it resumes from a stall.
+const STEP_DOWN_TIME: Duration = Duration::from_secs(3);
+
+/// The server that clients would use.
 struct ActiveServer {
     url: String,
     is_serving: bool,
@@ -60,17 +64,13 @@ fn own_state(info: &ServerInfo) -> Option<&'static str> {
 
 /// Prints the state of the active server, a line for each other address, and then the warnings.
 pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
-    let (active, reports) = match SocketServer::find(args.socket_dir.as_deref()).await {
-        Some(local) => (ask_local(&local).await?, Vec::new()),
-        None => {
-            let client = connect(&args.connection).await?;
-            let active = ask_active(&client, client.server_url()).await?;
-            let reports = ask_all(&args.connection.server, &active).await;
-            (active, reports)
-        }
-    };
-    let answers = reports.iter().filter_map(|report| report.answer.as_ref().ok());
-    let mut findings = survey::find_conflicts(active.answer.iter().chain(answers));
+    let (mut active, mut reports) = ask_servers(&args).await?;
+    if find_conflicts(&active, &reports).iter().any(Finding::is_split_brain) {
+        tokio::time::sleep(STEP_DOWN_TIME).await;
+        (active, reports) = ask_servers(&args).await?;
+    }
+    let mut findings = find_conflicts(&active, &reports);
+    let has_conflict = !findings.is_empty();
     findings.extend(certificates::find_expiring(
         &active.url,
         &args.connection.server.credentials,
@@ -106,11 +106,29 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
         }
     }
 
-    Ok(if active.is_serving {
+    if has_conflict {
+        print_message("the health check failed, because two servers can grant the same lock");
+    }
+    Ok(if active.is_serving && !has_conflict {
         ExitCode::SUCCESS
     } else {
         ExitCode::from(exit::UNAVAILABLE)
     })
+}
+
+async fn ask_servers(args: &HealthArgs) -> anyhow::Result<(ActiveServer, Vec<Report>)> {
+    if let Some(local) = SocketServer::find(args.socket_dir.as_deref()).await {
+        return Ok((ask_local(&local).await?, Vec::new()));
+    }
+    let client = connect(&args.connection).await?;
+    let active = ask_active(&client, client.server_url()).await?;
+    let reports = ask_all(&args.connection.server, &active).await;
+    Ok((active, reports))
+}
+
+fn find_conflicts(active: &ActiveServer, reports: &[Report]) -> Vec<Finding> {
+    let answers = reports.iter().filter_map(|report| report.answer.as_ref().ok());
+    survey::find_conflicts(active.answer.iter().chain(answers))
 }
 
 /// Prints the servers that `info` lists, except for those that already have a line as an endpoint.

@@ -12,12 +12,19 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Two servers count as active together once both have been active for this long. They do not answer at the same
 /// instant, and a replaced server needs up to 2 s to step down.
 const SPLIT_BRAIN_AFTER: Duration = Duration::from_secs(5);
+const SPLIT_BRAIN: &str = "split_brain";
 
 /// A problem that the CLI finds itself, as opposed to a warning from a server.
 pub struct Finding {
     /// A stable identifier for JSON output.
     pub kind: &'static str,
     pub message: String,
+}
+
+impl Finding {
+    pub fn is_split_brain(&self) -> bool {
+        self.kind == SPLIT_BRAIN
+    }
 }
 
 #[derive(Clone)]
@@ -79,7 +86,7 @@ pub fn find_conflicts<'a>(answers: impl Iterator<Item = &'a Answer>) -> Vec<Find
     }
     if let Some(servers) = name_pair(&answers, Answer::is_active_beside) {
         findings.push(Finding {
-            kind: "split_brain",
+            kind: SPLIT_BRAIN,
             message: format!(
                 "{servers} are both active on separate copies of one store, so both can grant the same lock. Stop one \
                  of them; see docs/reference/alerts.md#ticketlocksplitbrain."

@@ -14,15 +14,14 @@ from support.postgres import ENVIRONMENT, POSTGRES, empty_postgres, psql
 from faults.probes import is_ready
 
 
-def health(*addresses: str, output: str = "table") -> str:
-    """Fails unless the command exits with status 0, which no warning may change."""
+def health(*addresses: str, output: str = "table", status: int = 0) -> str:
     endpoints = ",".join(f"http://{address}" for address in addresses)
     options = [f"--endpoint={endpoints}", f"--output={output}"]
-    return run(binary("TICKETLOCK_BIN"), "health", *options).stdout
+    return run(binary("TICKETLOCK_BIN"), "health", *options, status=status).stdout
 
 
-def health_json(*addresses: str) -> Any:
-    return json.loads(health(*addresses, output="json"))
+def health_json(*addresses: str, status: int = 0) -> Any:
+    return json.loads(health(*addresses, output="json", status=status))
 
 
 class CopyScene(unittest.TestCase):

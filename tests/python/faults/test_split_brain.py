@@ -12,7 +12,7 @@ from faults.probes import fetch, is_ready, post
 
 ALERT = "TicketlockSplitBrain"
 PENDING_SECONDS = 5
-# How long both servers must have been active for `health` to warn.
+# How long both servers must have been active for `health` to fail.
 SETTLED_MS = 5_000
 
 
@@ -64,12 +64,13 @@ class SplitBrainTest(CopyScene):
         first, second = self.split()
         wait_until_settled(second)
 
-        warnings = health_json(first.grpc, second.grpc)["warnings"]
+        warnings = health_json(first.grpc, second.grpc, status=69)["warnings"]
         messages = [it["message"] for it in warnings if it["kind"] == "split_brain"]
         self.assertEqual(len(messages), 1, warnings)
         both = f"http://{first.grpc} and http://{second.grpc} are both active"
         self.assertIn(both, messages[0])
-        self.assertIn(f"\nWARNING {messages[0]}\n", health(first.grpc, second.grpc))
+        table = health(first.grpc, second.grpc, status=69)
+        self.assertIn(f"\nWARNING {messages[0]}\n", table)
 
     def test_the_alert_fires_until_one_server_is_stopped(self) -> None:
         first, second = self.split()

@@ -142,8 +142,10 @@ class JoinTest(unittest.TestCase):
         self.assertNotIn("different", self.user.run("health", f"--endpoint={urls}"))
         urls += "," + serve("partition=default&prefix=other/")
         health = ["health", f"--endpoint={urls}"]
-        self.assertRegex(self.user.run(*health), "WARNING .* different stores")
-        self.assertIn('"different_stores"', self.user.run(*health, "-o", "json"))
+        table = self.user.run(*health, status=69)
+        self.assertRegex(table, "WARNING .* different stores")
+        as_json = self.user.run(*health, "-o", "json", status=69)
+        self.assertIn('"different_stores"', as_json)
 
     def test_the_files_of_root_get_advice(self) -> None:
         self.user.run("join", stdin=self.site.invitation)
