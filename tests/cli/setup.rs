@@ -286,8 +286,14 @@ fn a_new_token_is_private_and_never_lost_silently() {
     let file = fs::File::create(site.path("token")).expect("a file");
     file.set_permissions(fs::Permissions::from_mode(0o644))
         .expect("changed");
-    output_of(new_token().stdout(file), 0);
+    assert_has(&output_of(new_token().stdout(file), 0), &["mode to 600"]);
     assert_eq!(site.path("token").metadata().expect("a file").mode() & 0o777, 0o600);
+
+    let file = fs::File::create(site.path("token")).expect("a file");
+    file.set_permissions(fs::Permissions::from_mode(0o640))
+        .expect("changed");
+    assert_eq!(output_of(new_token().stdout(file), 0), "");
+    assert_eq!(site.path("token").metadata().expect("a file").mode() & 0o777, 0o640);
 
     let message = output_of(new_token().stdout(test_support::programs::closed_output()), 1);
     assert_has(&message, &["failed to print the access token"]);

@@ -11,17 +11,23 @@ pub fn print_secret(secret: &str) -> Result<(), String> {
     print_line(secret).map_err(|error| error.to_string())
 }
 
-/// If stdout is a regular file, makes it private. With `>FILE`, the shell usually creates a world-readable file.
+/// If stdout is a world-readable regular file, as the shell usually creates with `>FILE`, makes it private. Any other
+/// mode is deliberate: a service may read the file through its group.
 fn protect_output() {
     let output = std::io::stdout();
-    let is_open_file = fstat(&output).is_ok_and(|status| {
-        let is_open = Mode::from_raw_mode(status.st_mode).intersects(Mode::RWXG | Mode::RWXO);
-        is_open && FileType::from_raw_mode(status.st_mode) == FileType::RegularFile
+    let is_public_file = fstat(&output).is_ok_and(|status| {
+        let is_public = Mode::from_raw_mode(status.st_mode).contains(Mode::ROTH);
+        is_public && FileType::from_raw_mode(status.st_mode) == FileType::RegularFile
     });
-    if is_open_file && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR) {
-        print_message(&format!(
+    if !is_public_file {
+        return;
+    }
+
+    match fchmod(&output, Mode::RUSR | Mode::WUSR) {
+        Ok(()) => print_message("changed the output file's mode to 600, because all users could read it"),
+        Err(error) => print_message(&format!(
             "warning: failed to restrict the output file's permissions, so other users may be able to read the \
              secret: {error}"
-        ));
+        )),
     }
 }
