@@ -28,6 +28,7 @@ fn only_local_names_are_accepted() {
     for host in [
         "localhost",
         "LOCALHOST.:1",
+        "locks.localhost:8476",
         "127.0.0.1:8476",
         "192.0.2.1",
         "[::1]:8476",
@@ -49,6 +50,7 @@ fn only_local_names_are_accepted() {
         for headers in [
             "Host: other.test:8476",
             "Host: localhost.other.test",
+            "Host: notlocalhost",
             "Host: 127.0.0.1.other.test",
             "Host: other.test\r\nX-Forwarded-Host: localhost",
             "Host: other.test\r\nContent-Type: application/grpc",

@@ -31,7 +31,7 @@ impl LocalHosts {
             return None;
         }
         let text = "the Host header is not allowed: without TLS or an access file, a server on loopback accepts only \
-                    localhost, IP addresses and its advertised name. To allow a local proxy's name, start the server \
+                    localhost, NAME.localhost, IP addresses and its advertised name. To allow a local proxy's name, start the server \
                     with --advertise http://NAME:PORT";
         Some(ApiError::new(ErrorReason::PermissionDenied, text))
     }
@@ -42,7 +42,9 @@ impl LocalHosts {
         };
         let name = normalize(authority.host());
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        is_address || name == "localhost" || self.advertised.as_ref() == Some(&name)
+        // RFC 6761 reserves these names for loopback, so nobody can register one.
+        let is_localhost = name == "localhost" || name.ends_with(".localhost");
+        is_address || is_localhost || self.advertised.as_ref() == Some(&name)
     }
 }
 
