@@ -401,6 +401,26 @@ const TLS_CASES: &str = "\
     signed@localhost  |                                         |                       | client certificate
     signed@localhost  | sslcert=own&sslkey=key                  |                       | connected";
 
+/// A trusted self-signed certificate must still be valid for a server.
+#[test]
+fn a_trusted_client_certificate_is_not_accepted_from_the_database() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (certificate, key) = (&folder.path().join("own"), &folder.path().join("key"));
+    let for_clients = Certified::authority_with(&["localhost"], |parameters| {
+        parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    for_clients.write(certificate, key);
+    let database = Database::start(DatabaseKind::Postgres, Some(Certificate { certificate, key }));
+
+    let url = format!("{}?sslmode=verify-ca&sslrootcert=own", url(&database));
+    let output = ticketlock_command()
+        .args(["inspect", &url])
+        .current_dir(&folder)
+        .output();
+    let stderr = String::from_utf8(output.expect("it runs").stderr).expect("text");
+    assert!(stderr.contains("InvalidPurpose"), "{stderr}");
+}
+
 /// Each setting for TLS gives the protection that the manual describes.
 #[test]
 fn connections_can_be_encrypted() {

@@ -1,4 +1,4 @@
-//! Decides whether a client trusts the certificate of a Ticketlock server.
+//! Decides whether a client trusts the certificate of a Ticketlock server or a database.
 //!
 //! The rules are those of rustls, with one exception. `openssl req -x509` marks a self-signed certificate as a CA, and
 //! rustls rejects a CA certificate from a server (`CaUsedAsEndEntity`). Such a certificate is accepted here if the user

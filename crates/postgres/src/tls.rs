@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    WantsVerifier,
-};
+use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme, WantsVerifier};
 use ticketlock_input::credentials::{Credentials, Password, load_authorities, load_identity, parse_authorities};
+use ticketlock_input::trust::ServerTrust;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -31,7 +29,7 @@ pub(crate) struct Tls {
     pub is_required_by_default: bool,
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     /// Set if certificates are verified, but there is no CA file.
-    system_authorities: Option<Arc<Authorities>>,
+    system_authorities: Option<Arc<ServerTrust>>,
     checks_name: bool,
     sends_name: bool,
 }
@@ -50,7 +48,7 @@ impl Tls {
         let mut system_authorities = None;
         if mode == SslMode::Require && credentials.authorities.is_none() {
             let advice = if is_required_by_default { ALTERNATIVES } else { "" };
-            let authorities = Authorities::new(rustls_native_certs::load_native_certs().certs);
+            let authorities = trust_in(rustls_native_certs::load_native_certs().certs);
             system_authorities = Some(authorities.map_err(|error| invalid(format!("{error}{advice}")))?);
         }
 
@@ -69,7 +67,7 @@ impl Tls {
     /// Reloads the files, and returns the configuration for a new connection.
     pub(crate) fn configure(&self, credentials: &Credentials) -> Result<MakeRustlsConnect, InvalidSetting> {
         let authorities = match &credentials.authorities {
-            Some(file) => Some(Authorities::new(parse_authorities(&file.latest()))?),
+            Some(file) => Some(trust_in(parse_authorities(&file.latest()))?),
             None => self.system_authorities.clone(),
         };
         let verifier = Verifier {
@@ -158,29 +156,26 @@ fn crypto_provider() -> Arc<CryptoProvider> {
     selected.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
-#[derive(Debug)]
-struct Authorities {
-    roots: RootCertStore,
-    certificates: Vec<CertificateDer<'static>>,
-}
-
-impl Authorities {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Arc<Self>, InvalidSetting> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        if roots.is_empty() {
-            return Err(invalid(
-                "sslmode: no CA certificates found; set sslrootcert=FILE or SSL_CERT_FILE",
-            ));
-        }
-        Ok(Arc::new(Self { roots, certificates }))
+/// Trusts the usable `certificates` as issuers and, like psql, as a server's own self-signed certificate. That includes
+/// those of the system trust store.
+fn trust_in(certificates: Vec<CertificateDer<'static>>) -> Result<Arc<ServerTrust>, InvalidSetting> {
+    let mut trust = ServerTrust::new(&crypto_provider());
+    let mut has_authority = false;
+    for certificate in certificates {
+        has_authority |= trust.add_configured(certificate).is_ok();
     }
+    if !has_authority {
+        return Err(invalid(
+            "sslmode: no CA certificates found; set sslrootcert=FILE or SSL_CERT_FILE",
+        ));
+    }
+    Ok(Arc::new(trust))
 }
 
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts every certificate, for the modes that also accept a connection without TLS.
-    authorities: Option<Arc<Authorities>>,
+    authorities: Option<Arc<ServerTrust>>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -194,16 +189,10 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(Authorities { roots, certificates }) = self.authorities.as_deref() {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all) {
-                // `openssl req -x509` marks a self-signed certificate as a CA, which rustls does not accept from a
-                // server. Accept it if it is itself one of the trusted certificates.
-                Err(Error::InvalidCertificate(CertificateError::Other(_))) if certificates.contains(certificate) => {}
-                verified => verified?,
-            }
+        if let Some(authorities) = &self.authorities {
+            authorities.verify_chain(certificate, chain, now)?;
             if self.checks_name {
-                verify_server_name(&parsed, name)?;
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
             }
         }
         Ok(ServerCertVerified::assertion())
