@@ -65,6 +65,7 @@
 #   defects          Injects deliberate bugs, and checks that the tests catch each one. ARGUMENTS=--help lists the options.
 #
 # Other targets:
+#   deb              Builds the two Debian packages for this machine into target/package. Requires only Rust and build-essential.
 #   release          Builds all release artifacts and their checksums into target/package. ARCHITECTURES=x86_64 skips arm64.
 #   build            Builds an unoptimized binary.
 #   samples          Records the stored data and interface of VERSION=MAJOR.MINOR as fixtures for the backward compatibility tests.
@@ -92,7 +93,7 @@ SUITES = $(addprefix test-,integration quick slow long chart pipelines conversio
 .PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects \
-  server-programs test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients \
+  server-programs test-sqlite-versions check-lint nightly-checks deb release samples bench bench-throughput bench-waiting bench-clients \
   bench-failover
 
 help:
@@ -263,6 +264,9 @@ fix:
 image:
 	$(RUN_SUITE) image
 	@echo "make image: passed"
+
+deb:
+	$(ISOLATED) scripts/deb.sh
 
 release:
 	$(ISOLATED) scripts/release.sh $(ARCHITECTURES)

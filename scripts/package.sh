@@ -33,58 +33,12 @@ scripts/notices.sh >"$notices"
   --features jemalloc --out "$work")
 python3 -m zipfile --extract "$work"/*.whl "$work/wheel"
 mv "$work"/*.whl "$output"
+CARGO_TARGET_DIR=$target scripts/deb.sh "$debian_architecture" "$work"/wheel/*.data/scripts/ticketlock "$notices" "${emulator[@]}"
+
+version=$(sed -En 's/^version = "(.*)"/\1/p' Cargo.toml)
 root=$work/root
-install -D -m 755 "$work"/wheel/*.data/scripts/ticketlock "$root/usr/bin/ticketlock"
-ticketlock() { "${emulator[@]}" "$root/usr/bin/ticketlock" "$@"; }
-version=$(ticketlock version | sed -En '1s/^[^0-9]*([0-9.]+).*/\1/p')
-
-install -D -m 644 LICENSE "$root/usr/share/doc/ticketlock/copyright"
-install -m 644 "$notices" "$root/usr/share/doc/ticketlock"
-pages=(./*.md design/*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples,examples/*,grafana,tools/benches}/README.md crates/*/*.md proto/*.md)
-cp --recursive --parents docs "${pages[@]}" "$root/usr/share/doc/ticketlock"
-# The manual also links to examples and to the definition of the API.
-grep -oHP '\]\(\K[^):#]+(?=[)#])' "${pages[@]}" | while IFS=: read -r page link; do
-  cp --recursive --parents "$(realpath --relative-to=. "$(dirname "$page")/$link")" "$root/usr/share/doc/ticketlock"
-done
-install -d "$root/usr/share/man/man1"
-ticketlock man "$root/usr/share/man/man1" >/dev/null
-gzip -9n "$root"/usr/share/man/man1/*
-completions=(bash=bash-completion/completions/ticketlock zsh=zsh/vendor-completions/_ticketlock fish=fish/vendor_completions.d/ticketlock.fish)
-for completion in "${completions[@]}"; do
-  install -D -m 644 <(ticketlock completions "${completion%%=*}") "$root/usr/share/${completion#*=}"
-done
+dpkg-deb --extract "$output/ticketlock-cli_${version}_$debian_architecture.deb" "$root"
 tar -C "$root/usr" --owner=0 --group=0 -czf "$output/ticketlock-$version-$architecture.tar.gz" .
-
-# deb NAME OTHER DEPENDENCIES DESCRIPTION. Both packages contain the program, so that each can be installed and updated from one file.
-deb() {
-  cat >"$root/DEBIAN/control" <<END
-Package: $1
-Version: $version
-Architecture: $debian_architecture
-Maintainer: Ticketlock <ticketlock@localhost>
-Depends: libc6 (>= 2.34), $3
-Conflicts: $2
-Replaces: $2
-Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
-Section: net
-Priority: optional
-Description: fair distributed locks: $4
- Locks with a fair queue, leases and fencing tokens over gRPC, and a command
- line that runs programs under a lock.
-END
-  dpkg-deb --root-owner-group -Zgzip --build "$root" "$output"
-}
-
-install -d "$root/etc/ticketlock"
-install -D -m 755 packaging/cli-postinst "$root/DEBIAN/postinst"
-deb ticketlock-cli ticketlock libgcc-s1 "the command, without a service"
-
-install -D -m 644 -t "$root/lib/systemd/system" packaging/*.service packaging/*.timer
-# After a change of this file, dpkg asks each administrator who has edited it, which stops an unattended update.
-install -m 644 packaging/ticketlock.toml "$root/etc"
-install -m 755 packaging/{preinst,postinst,prerm,postrm} "$root/DEBIAN"
-echo /etc/ticketlock.toml >"$root/DEBIAN/conffiles"
-deb ticketlock ticketlock-cli "libgcc-s1, passwd" "the service and the command"
 
 # The static program. Cargo does not watch the object file, so its name has to change with its content.
 source=packaging/static/name_services.c
