@@ -27,7 +27,7 @@ from installation.hosts import (
 
 NIGHTS = 20
 START_ALONE = "ticketlock create-store --config /etc/ticketlock.toml; systemctl enable --now ticketlock"
-*ON_SERVER, ON_OTHERS, JOIN, CHECK = blocks("docs/start/server.md", SHELL)
+*ON_SERVER, ON_OTHERS, JOIN, CHECK, WITH_CARGO = blocks("docs/start/server.md", SHELL)
 (CRON_JOB,) = blocks("docs/guides/scheduled-jobs.md", "sh", "With cron")
 
 
@@ -129,6 +129,21 @@ class PackagesTest(HostsTest):
         self.check_exclusion(server, other, "https://locks.example.com:8476")
         Guides(self, server, other).follow()
 
+    def test_the_guide_works_without_a_package(self) -> None:
+        """The package's program stands in for the one that `cargo install` would compile."""
+        host = JobHost(self, 1)
+        shell(f"cp -r packaging {host.root}/root")
+        host.run("""dpkg-deb --extract ticketlock-cli_*.deb cli
+            install -D cli/usr/bin/ticketlock .cargo/bin/ticketlock""")
+        server = Account(self, host, "root")
+        _compile, install = WITH_CARGO.split("\n", 1)
+        server.type(install)
+
+        (invitation,) = invitations("".join(map(server.follow, ON_SERVER[1:])))
+        server.follow(JOIN, invitation)
+        server.type("ticketlock lock jobs/test -- true")
+        self.assertEqual(service_state(host), ("enabled", "active"))
+
     def test_the_guides_for_access_and_backups_work_on_one_server(self) -> None:
         server = Account(self, JobHost(self, 1), "root")
         set_up_server(server)
@@ -169,9 +184,7 @@ class PackagesTest(HostsTest):
     def test_a_nightly_job_runs_once(self) -> None:
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
         invitation = set_up_server(Account(self, server, "root"))
-        others[0].run(
-            f"apt install -y ./ticketlock_*.deb; {START_ALONE}"
-        )
+        others[0].run(f"apt install -y ./ticketlock_*.deb; {START_ALONE}")
         self.assertIn(
             "no endpoint is set",
             others[0].run(

@@ -214,6 +214,8 @@ class ProductionTest(HostsTest):
         self.check_secrets_are_private()
 
     def set_up_prometheus(self) -> None:
+        home = self.monitor.root / "home/admin"
+        shell(f"cp grafana/alerts.yml grafana/dashboards/ticketlock.json {home}")
         self.on("monitor")
         query = self.next_block("monitor").rstrip()
 
