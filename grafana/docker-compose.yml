@@ -35,7 +35,7 @@ services:
     ports:
       - "127.0.0.1:8476:8476"
   prometheus:
-    image: prom/prometheus:v2.53.0
+    image: prom/prometheus:v3.13.2
     restart: unless-stopped
     command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
     volumes:
