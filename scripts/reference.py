@@ -53,7 +53,7 @@ def sections(help_text: str) -> dict[str, str]:
 
 
 def subcommands(section: str) -> list[str]:
-    return re.findall(r"(?m)^  (?!help )([a-z][\w-]*)  ", section)
+    return re.findall(r"(?m)^  (?!help )([a-z][\w-]*) ", section)
 
 
 def sentence(text: str) -> str:
