@@ -44,6 +44,9 @@ class OwnServersTest(LocalTest):
             "log": "debug",
             "monitored-jobs": "jobs/nightly",
             "overdue-after": "jobs/weekly=8d",
+            "monitored-prefixes": "jobs/",
+            "monitor-access-prefixes": "true",
+            "permanent-prefixes": "jobs/leader/",
             "ttl-max": "1h",
             "unsynced-lease-max": "20s",
         }
