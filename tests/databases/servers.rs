@@ -179,9 +179,13 @@ fn a_loading_standby_is_not_ready() {
     assert!(standby.get("/healthz").ends_with("ok\n"));
     assert!(standby.get("/healthz?loaded").starts_with("HTTP/1.0 503"));
 
+    // Without an active server, `health` fails but still shows the standby.
+    active.signal(Signal::STOP);
+    assert!(standby.check("health", 69).starts_with("LOADING "));
+
     link.remove_limit();
-    active.wait_for_others(&["STANDBY"]);
-    assert!(standby.get("/healthz?loaded").ends_with("ok\n"));
+    active.signal(Signal::KILL);
+    wait_until("it has loaded", || standby.get("/healthz?loaded").ends_with("ok\n"));
 
     // A pod must stay ready while its database is down.
     drop(database);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use ticketlock_client::{Client, Error, ServerInfo, ServerState, ServerWarning};
+use ticketlock_client::{Client, Error, ServerInfo, ServerStatus, ServerWarning};
 use ticketlock_input::without_secrets;
 
 use super::certificates;
@@ -89,8 +89,12 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
                 print_line("To resume grants early, see `ticketlock end-pause --help`.")?;
             }
             let others = Vec::from_iter(reports.iter().filter(|report| report.url != active.url));
+            let listed = active
+                .answer
+                .as_ref()
+                .map_or_default(|answer| answer.info.servers.as_slice());
             for report in &others {
-                print_line(&report_line(report))?;
+                print_line(&report_line(report, listed))?;
             }
             if let Some(answer) = &active.answer {
                 print_other_servers(&answer.info, &others)?;
@@ -120,10 +124,32 @@ async fn ask_servers(args: &HealthArgs) -> anyhow::Result<(ActiveServer, Vec<Rep
     if let Some(local) = SocketServer::find(args.socket_dir.as_deref()).await {
         return Ok((ask_local(&local).await?, Vec::new()));
     }
-    let client = connect(&args.connection).await?;
+    let client = match connect(&args.connection).await {
+        Ok(client) => client,
+        Err(error) => {
+            if matches!(args.output, Format::Table) {
+                print_standbys(&args.connection.server).await?;
+            }
+            return Err(error);
+        }
+    };
     let active = ask_active(&client, client.server_url()).await?;
-    let reports = ask_all(&args.connection.server, &active).await;
+    let reports = ask_all(&args.connection.server, active.answer.as_ref()).await;
     Ok((active, reports))
+}
+
+/// Prints the endpoints that respond although none is active, so that an operator can tell whether one is still loading.
+async fn print_standbys(server: &ServerArgs) -> anyhow::Result<()> {
+    for report in ask_all(server, None).await {
+        if report
+            .answer
+            .as_ref()
+            .is_ok_and(|answer| !answer.info.servers.is_empty())
+        {
+            print_line(&report_line(&report, &[]))?;
+        }
+    }
+    Ok(())
 }
 
 fn find_conflicts(active: &ActiveServer, reports: &[Report]) -> Vec<Finding> {
@@ -142,11 +168,10 @@ fn print_other_servers(info: &ServerInfo, endpoints: &[&Report]) -> anyhow::Resu
                 .and_then(|answer| answer.info.servers.first());
             own.is_some_and(|own| own.host == server.host && own.address == server.address)
         });
-        let is_gone = matches!(server.state, ServerState::Stopped | ServerState::Missing);
         let is_unreachable = endpoints
             .iter()
             .any(|endpoint| endpoint.answer.is_err() && endpoint.url == server.address);
-        if !(has_answered || (is_gone && is_unreachable)) {
+        if !has_answered && !is_unreachable {
             print_line(&printable(&server_line(server)))?;
         }
     }
@@ -192,7 +217,7 @@ async fn ask_local(local: &SocketServer) -> anyhow::Result<ActiveServer> {
 }
 
 /// Returns a report for each named address, in their order.
-async fn ask_all(server: &ServerArgs, active: &ActiveServer) -> Vec<Report> {
+async fn ask_all(server: &ServerArgs, active: Option<&Answer>) -> Vec<Report> {
     let mut reports = Vec::new();
     for endpoint in &server.endpoint {
         if !endpoint.trim().is_empty() {
@@ -202,10 +227,10 @@ async fn ask_all(server: &ServerArgs, active: &ActiveServer) -> Vec<Report> {
     join_all(reports).await
 }
 
-async fn report_of(endpoint: &str, credentials: &CredentialArgs, active: &ActiveServer) -> Report {
+async fn report_of(endpoint: &str, credentials: &CredentialArgs, active: Option<&Answer>) -> Report {
     let url = without_secrets(endpoint);
-    let asked = match &active.answer {
-        Some(answer) if url == active.url => Ok(answer.clone()),
+    let asked = match active {
+        Some(answer) if url == answer.url => Ok(answer.clone()),
         _ => survey::ask(endpoint, |builder| credentials.apply(builder)).await,
     };
     Report {
@@ -241,10 +266,17 @@ fn active_line(active: &ActiveServer) -> String {
     printable(&format!("{status} {} {text}", active.url))
 }
 
-fn report_line(report: &Report) -> String {
+/// `listed` has the servers that the active one knows.
+fn report_line(report: &Report, listed: &[ServerStatus]) -> String {
     let text = match &report.answer {
         Ok(answer) => describe(answer, None),
-        Err(problem) => problem.clone(),
+        Err(problem) => {
+            let mut text = problem.clone();
+            for server in listed.iter().filter(|server| server.address == report.url) {
+                text += &format!("; listed as {} host={}", state_word(server.state), server.host);
+            }
+            text
+        }
     };
     printable(&format!("{} {} {text}", report.state(), report.url))
 }
