@@ -43,7 +43,7 @@ const TESTS: &str = concat!(
 /// The reasons that these tests do not cause: `access` tests authentication,
 /// `service_faults` tests `Bug`, `src/grpc/net/connection/tests.rs` tests `PermissionDenied`, and `standby` tests `NotActive`.
 /// `long` tests the reasons of partitions, `cli` tests `PoolInUse`, and `stores` causes `LockInDoubt`.
-/// `tests/python/identities` tests `SigningKeyUnknown`.
+/// `tests/python/identities` tests `SigningKeyUnknown`, and `databases` tests `AccessChanged`.
 const UNTESTED: &[ErrorReason] = &[
     ErrorReason::Bug,
     ErrorReason::NotActive,
@@ -54,6 +54,7 @@ const UNTESTED: &[ErrorReason] = &[
     ErrorReason::PoolInUse,
     ErrorReason::LockInDoubt,
     ErrorReason::SigningKeyUnknown,
+    ErrorReason::AccessChanged,
 ];
 
 /// Goal: no reason is without a test that causes it.

@@ -68,6 +68,7 @@ async fn metrics_are_those_of_the_table() {
         names::JOB_OVERDUE,
         names::CERTIFICATE_EXPIRY,
         names::ISSUER_KEYS_AGE,
+        names::STANDBY_READY,
     ]
     .map(|metric| metric.name);
     let table = names::ALL

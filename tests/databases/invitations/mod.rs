@@ -12,8 +12,10 @@ use std::process::Stdio;
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use site::Site;
-use test_support::databases::DatabaseKind;
+use test_support::cli_server::ServerProcess;
+use test_support::databases::{Database, DatabaseKind};
 use test_support::lock_job::LockJob;
+use test_support::programs::serve_command;
 use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::internals::access::hash;
 use ticketlock::internals::store::journal::JournalDriver as _;
@@ -346,4 +348,20 @@ fn partitions_need_an_export_on_postgres() {
 #[test]
 fn partitions_need_an_export_on_etcd() {
     check_export(DatabaseKind::Etcd);
+}
+
+#[tokio::test]
+async fn a_change_that_is_based_on_another_version_is_rejected() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "[[rule]]\nidentity = 'ann'\nallow = ['inspect']\n").expect("written");
+    let access = format!("--access={}", file.path().display());
+    let server = ServerProcess::spawn(&mut serve_command(&["--store", &database.postgres_url(), &access]));
+
+    let client = Client::connect(&server.endpoint).await.expect("it becomes active");
+    let rejected = client
+        .change_access(1, "", "")
+        .await
+        .expect_err("the store has version 0");
+    assert_eq!(rejected.reason(), "ACCESS_CHANGED");
 }
