@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::cli::args::DrainArgs;
 use crate::cli::client::operator_builder;
 use crate::cli::output::servers::state_word;
-use crate::cli::output::{Format, print_message, printable};
+use crate::cli::output::{Format, print_json, print_message, printable};
 use crate::cli::{exit, system};
 
 /// How often to check whether the server still responds.
@@ -59,6 +59,9 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
             ),
             Readiness::NotReady(standbys) => {
                 print_message(&printable(&refusal(&standbys)));
+                if matches!(args.output, Format::Json) {
+                    print_json(&json!({ "locks_kept": true, "taken_over": false, "active_server": null }))?;
+                }
                 return Ok(ExitCode::from(exit::NOT_ACQUIRED));
             }
         }
