@@ -150,7 +150,7 @@ pub mod telemetry {
     pub mod names {
         pub use crate::telemetry::names::{
             ALL, CERTIFICATE_EXPIRY, ISSUER_KEYS_AGE, JOB_FAILURE, JOB_OVERDUE, JOB_SUCCESS, MetricKind, PAGE_INFO,
-            PARTITION_INFO, PARTITION_PREFIXES, STORE_FREE,
+            PARTITION_INFO, PARTITION_PREFIXES, STANDBY_READY, STORE_FREE,
         };
     }
 }

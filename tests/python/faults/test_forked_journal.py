@@ -54,12 +54,16 @@ class ForkedJournalTest(CopyScene):
         return psql(self.copy, query).split()
 
     def wait_for_checks(self) -> None:
-        """Waits until the periodic check has started three more times."""
-        query = "select max(query_start) from pg_stat_activity where usename = 'app' and query ~ 'pg_stat_replication|fsync'"
-        starts = set()
+        """Waits for four status reports, which have the interval and the connection of the periodic check."""
+        wait_for(
+            "the status table",
+            lambda: psql(self.copy, "select to_regclass('journal_servers')"),
+        )
+        query = "select max(status) from journal_servers"
+        reports = set()
         wait_for(
             "three checks",
-            lambda: starts.add(psql(self.copy, query)[:19]) or len(starts - {""}) > 3,
+            lambda: reports.add(psql(self.copy, query)) or len(reports - {""}) > 4,
             0.3,
         )
 
