@@ -354,7 +354,7 @@ fn partitions_need_an_export_on_etcd() {
 async fn a_change_that_is_based_on_another_version_is_rejected() {
     let database = Database::start(DatabaseKind::Postgres, None);
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, "[[rule]]\nidentity = 'ann'\nallow = ['inspect']\n").expect("written");
+    fs::write(&file, "[[rule]]\nidentity = 'ann'\nallow = ['inspect']\n").expect("written");
     let access = format!("--access={}", file.path().display());
     let server = ServerProcess::spawn(&mut serve_command(&["--store", &database.postgres_url(), &access]));
 
