@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -27,6 +28,10 @@ const (
 	tokenTimeout = 500 * time.Millisecond
 	// How long the writer and pings wait for Hooks.Token. It is short because they must not delay renewals.
 	shortTokenTimeout = 10 * time.Millisecond
+	// How long the writer waits for the server to accept a new JWT.
+	jwtCheckTimeout = time.Second
+	// The base64 encoding of the start of a JWT's header.
+	jwtPrefix = "eyJ"
 )
 
 // shared is the state that a Client shares with all its connections.
@@ -420,11 +425,11 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 		// Yield, so that other runnable goroutines can add their calls to the same message.
 		runtime.Gosched()
 		if time.Since(tokenRead) >= tokenInterval {
-			tokenRead = time.Now()
-			if c.settings.token(l.ctx, shortTokenTimeout).value != token {
+			if latest := c.settings.token(l.ctx, shortTokenTimeout); latest.value != token && c.canSwitchTo(l, latest) {
 				c.update(l, func(time.Duration) { l.oldTokenSince = c.session.waitStart() })
 				return
 			}
+			tokenRead = time.Now()
 		}
 		var message *pb.SessionRequest
 		c.update(l, func(now time.Duration) { message = c.session.nextMessage(now) })
@@ -433,6 +438,18 @@ func (c *connection) write(l *link, stream pb.LockService_SessionClient, token s
 			return
 		}
 	}
+}
+
+// canSwitchTo reports whether the stream may be replaced to use a new token. The server must first accept a JWT, because it may be unable to
+// fetch the signing key, whereas the open stream keeps its locks even after its own JWT has expired.
+func (c *connection) canSwitchTo(l *link, token accessToken) bool {
+	if !strings.HasPrefix(token.value, jwtPrefix) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(l.streamCtx, jwtCheckTimeout)
+	defer cancel()
+	_, err := l.server.GetServerInfo(c.settings.withHeaders(ctx, token), &pb.GetServerInfoRequest{})
+	return err == nil
 }
 
 // invoke makes a unary call and reports the result to the session, even if the link has been replaced in the meantime.

@@ -388,6 +388,9 @@ impl<C: LockObserver> SessionState<C> {
                 self.schedule_retry(id, &error, now);
                 return self.note_failed_commit(id, error, now);
             }
+            Recovery::RetryLater if error.reason() == "SIGNING_KEY_UNKNOWN" && !self.is_plain => {
+                return self.back_off(id, error, now);
+            }
             Recovery::RetryLater | Recovery::Report => {}
         }
 

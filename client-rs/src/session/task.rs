@@ -10,7 +10,7 @@ use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use ticketlock_proto::v1::session_event::Event;
 use tokio::time::{sleep, timeout};
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use super::Session;
 use super::plain_streams::PlainTransport;
@@ -22,7 +22,7 @@ use crate::client::state::ClientState;
 use crate::log::Log;
 use crate::net::channel::Channel;
 use crate::net::connections::CountedChannel;
-use crate::types::{LostReason, Outcome};
+use crate::types::{LostReason, OnDisconnect, Outcome};
 use crate::{Error, convert};
 
 /// The minimum and maximum backoff between connection attempts. The maximum also serves as the longest interval between
@@ -322,16 +322,16 @@ impl SessionTask {
             tokio::select! {
                 biased;
                 message = responses.next() => match message {
-                    Ok(Some(message)) => {
+                    Ok(Some(mut message)) => {
                         if !has_received {
                             if self.recheck_old_server(&message) {
                                 return StreamEnd { has_received, error: None };
                             }
                             self.on_first_response();
                         }
-                        if has_expired_token(&message)
+                        if token_errors(&mut message).next().is_some()
                             && let Some(channel) = responses.channel()
-                            && self.has_valid_token(channel).await
+                            && self.should_switch_token(channel, &mut message).await
                         {
                             // Discard the message, so that the next stream resends the rejected calls.
                             return StreamEnd { has_received: true, error: None };
@@ -362,9 +362,40 @@ impl SessionTask {
         }
     }
 
-    /// Returns true if the server accepts the client's current token. A stream whose own JWT has expired still keeps its
-    /// locks, so it must not be replaced before then.
-    async fn has_valid_token(&self, channel: Channel) -> bool {
+    /// Returns true if the stream, whose JWT has expired, should be replaced. It still keeps its locks, so the server
+    /// must accept the client's current token, and no lock may depend on the stream. Otherwise, this adjusts the errors
+    /// in `message` to say why the calls were rejected, and whether a retry can help.
+    async fn should_switch_token(&self, channel: Channel, message: &mut v1::SessionResponse) -> bool {
+        match self.check_token(channel).await {
+            Some(Ok(())) if !self.has_lock_tied_to_stream() => return true,
+            Some(Ok(())) => {
+                for error in token_errors(message) {
+                    error.message += "; the client cannot reconnect with its new token until its locks with \
+                                      `OnDisconnect::Release` are unlocked";
+                }
+            }
+            Some(Err(failure)) if !failure.is_retryable() => {}
+            Some(Err(_)) | None => {
+                for error in token_errors(message) {
+                    error.code = Code::Unavailable as _;
+                    "SIGNING_KEY_UNKNOWN".clone_into(&mut error.reason);
+                    error.message += "; the server cannot verify the client's new token yet";
+                    error.retry_after = Some(convert::duration_to_wire(BACKOFF_MAX));
+                }
+            }
+        }
+        false
+    }
+
+    /// Returns true if the server would release a lock, or dequeue a request, as soon as the stream closes.
+    fn has_lock_tied_to_stream(&self) -> bool {
+        let shared = self.session.shared();
+        let mut entries = shared.state.locks.values();
+        entries.any(|entry| entry.has_had_ticket() && entry.options.on_disconnect == Some(OnDisconnect::Release))
+    }
+
+    /// Makes a call with the client's current token. Returns `None` after a timeout.
+    async fn check_token(&self, channel: Channel) -> Option<Result<(), Error>> {
         if let Some(token) = &self.connect_options.transport.token {
             token.expire();
         }
@@ -373,7 +404,8 @@ impl SessionTask {
             TOKEN_CHECK_TIMEOUT,
             service.get_server_info(v1::GetServerInfoRequest {}),
         );
-        matches!(self.with_timers(Box::pin(call)).await, Ok(Ok(_)))
+        let response = self.with_timers(Box::pin(call)).await.ok()?;
+        Some(response.map(drop).map_err(Error::from))
     }
 
     /// Returns true if the active server responds on a new connection. Waits briefly before returning, so that the old
@@ -441,10 +473,12 @@ impl Drop for SessionTask {
     }
 }
 
-/// Returns true if the server has rejected a call on an open stream because of that stream's token.
-fn has_expired_token(message: &v1::SessionResponse) -> bool {
-    let mut events = message.events.iter();
-    events.any(|call| matches!(&call.event, Some(Event::Error(error)) if error.reason == "UNAUTHENTICATED"))
+/// Returns the errors of the calls that the server has rejected because of the stream's token.
+fn token_errors(message: &mut v1::SessionResponse) -> impl Iterator<Item = &mut v1::SessionError> {
+    message.events.iter_mut().filter_map(|call| match &mut call.event {
+        Some(Event::Error(error)) if error.reason == "UNAUTHENTICATED" => Some(error),
+        _ => None,
+    })
 }
 
 async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<SessionStream, Error> {

@@ -39,6 +39,9 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OnDisconnect {
     /// The lock is released, or the request dequeued, when the client closes its stream or connection.
+    ///
+    /// A session needs a new stream to switch to a new JWT. While it has such a lock or queued request, it keeps its
+    /// stream instead, so new requests fail with `UNAUTHENTICATED` once the old JWT has expired.
     Release,
     /// The lock or queued request is kept for this grace period, so that the client can reconnect and resume it.
     Grace(Duration),

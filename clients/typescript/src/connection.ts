@@ -3,6 +3,7 @@
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import {
+  GET_SERVER_INFO,
   SESSION,
   type SessionEvent,
   type SessionRequest,
@@ -37,6 +38,9 @@ const SPLIT_MIN = 16;
 
 /** The gRPC status code for a transient failure. */
 const UNAVAILABLE = 14;
+
+/** The start of an `authorization` header that contains a JWT. */
+const JWT_PREFIX = "Bearer eyJ";
 
 /** The state of one `Session` stream. Each connection attempt creates a new one. */
 interface Stream {
@@ -421,16 +425,50 @@ export class Connection {
     stream.heldBack += denials.length;
     // This cannot throw: the stream was opened with a token, which is available as the fallback.
     const { headers, tokenProblem } = await this.servers.callHeaders();
+    const isChanged =
+      JSON.stringify(headers) !== JSON.stringify(stream.headers);
+    const rejection = isChanged
+      ? await this.checkJwt(stream, headers)
+      : undefined;
     stream.checks -= 1;
     if (stream !== this.stream) {
       return;
     }
-    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
+    if (!isChanged || rejection) {
       stream.heldBack -= denials.length;
-      this.passDenials(denials, tokenProblem);
+      this.passDenials(
+        denials,
+        rejection instanceof Unavailable ? rejection.message : tokenProblem,
+      );
     } else {
       stream.replaceAt ??= this.session.runMs + RESPONSE_TIMEOUT_MS;
       this.wake();
+    }
+  }
+
+  /**
+   * Returns the error if `headers` contain a JWT with which a call fails. The server may be unable to fetch its signing key, whereas the
+   * open stream keeps its locks even after its own JWT has expired.
+   */
+  private async checkJwt(
+    stream: Stream,
+    headers: CallHeaders["headers"],
+  ): Promise<unknown> {
+    if (
+      stream !== this.stream ||
+      !String(headers.authorization).startsWith(JWT_PREFIX)
+    ) {
+      return undefined;
+    }
+    // Use another connection, because a proxy may allow only one stream, and because a timeout closes the connection.
+    const transport = this.servers.connect(stream.transport.endpoint.href);
+    try {
+      await transport.call(GET_SERVER_INFO, headers, {});
+      return undefined;
+    } catch (error) {
+      return error;
+    } finally {
+      transport.close();
     }
   }
 

@@ -5920,6 +5920,7 @@ var PING_MS = 3e3;
 var IDLE_MS = 3e5;
 var SPLIT_MIN = 16;
 var UNAVAILABLE = 14;
+var JWT_PREFIX = "Bearer eyJ";
 var Connection = class {
   constructor(session, servers) {
     this.session = session;
@@ -6216,16 +6217,39 @@ var Connection = class {
     stream.checks += 1;
     stream.heldBack += denials.length;
     const { headers, tokenProblem } = await this.servers.callHeaders();
+    const isChanged = JSON.stringify(headers) !== JSON.stringify(stream.headers);
+    const rejection = isChanged ? await this.checkJwt(stream, headers) : void 0;
     stream.checks -= 1;
     if (stream !== this.stream) {
       return;
     }
-    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
+    if (!isChanged || rejection) {
       stream.heldBack -= denials.length;
-      this.passDenials(denials, tokenProblem);
+      this.passDenials(
+        denials,
+        rejection instanceof Unavailable ? rejection.message : tokenProblem
+      );
     } else {
       stream.replaceAt ??= this.session.runMs + RESPONSE_TIMEOUT_MS;
       this.wake();
+    }
+  }
+  /**
+   * Returns the error if `headers` contain a JWT with which a call fails. The server may be unable to fetch its signing key, whereas the
+   * open stream keeps its locks even after its own JWT has expired.
+   */
+  async checkJwt(stream, headers) {
+    if (stream !== this.stream || !String(headers.authorization).startsWith(JWT_PREFIX)) {
+      return void 0;
+    }
+    const transport = this.servers.connect(stream.transport.endpoint.href);
+    try {
+      await transport.call(GET_SERVER_INFO, headers, {});
+      return void 0;
+    } catch (error) {
+      return error;
+    } finally {
+      transport.close();
     }
   }
   /**

@@ -116,6 +116,39 @@ class RefreshTest(IssuerTest):
                 holder.lock("third", key, TTL_SECONDS)
                 holder.expect("third", "granted")
 
+    def test_a_session_keeps_its_locks_while_the_new_key_is_unavailable(self) -> None:
+        holders = self.hold([client for client in NAMES if client != "Rust plain"])
+        self.provider.send("configure", outage="error")
+        self.provider.send("add_key", kid="second", algorithm="ES256")
+        old = self.file.read_text()
+        self.key_id = "second"
+        self.refresh()
+        self.wait_for_expiry(old)
+        for key in "Rust", "TypeScript":
+            holders[key].lock("second", f"{key}/second", TTL_SECONDS)
+        self.wait_for_expiry(self.provider.token(TTL_SECONDS + 2))
+        for key, holder in holders.items():
+            with self.subTest(key):
+                self.assertTrue(holder.is_held("first"), holder.output)
+        error = holders["TypeScript"].expect("second", "failed")
+        self.assertRegex(error, "^Unavailable.*SIGNING_KEY_UNKNOWN")
+
+        self.provider.send("configure", outage="")
+        holders["Rust"].expect("second", "granted")
+
+    def test_rust_keeps_a_stream_that_a_lock_depends_on(self) -> None:
+        holder = self.agent("Rust")
+        holder.send(f"lock first a {TTL_SECONDS * 1000} - on_disconnect=release")
+        holder.expect("first", "granted")
+        self.outlast_tokens(1)
+        holder.lock("second", "b", TTL_SECONDS)
+        self.assertIn("OnDisconnect::Release", holder.expect("second", "failed"))
+        self.assertTrue(holder.is_held("first"), holder.output)
+
+        holder.unlock("first")
+        holder.lock("third", "b", TTL_SECONDS)
+        holder.expect("third", "granted")
+
     def test_the_stub_recipes_outlast_their_tokens(self) -> None:
         """They all use one key, so the first holds it and the others wait."""
         variables = os.environ | self.variables

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 from urllib.parse import SplitResult
 
-from ticketlock import _process
+from ticketlock import _api, _process
 from ticketlock._grpc import Channel, Displaced
 from ticketlock._link import OTHER_STORE, Link
 from ticketlock._loops import Loop, Task, Timer
@@ -41,6 +41,10 @@ _RESPONSE_TIMEOUT_SECONDS = 2.0
 # The idle time before an HTTP/2 ping. Without pings, a hung server or a broken network
 # would go unnoticed between heartbeats.
 _PING_SECONDS = 3.0
+# The start of an `authorization` header that contains a JWT.
+_JWT_PREFIX = "Bearer eyJ"
+# The entry in `Link.calls` for the call that checks a new JWT.
+_JWT_CHECK_ID = -1
 
 
 class Connection:
@@ -92,6 +96,10 @@ class Connection:
         # Set while waiting to reconnect with a new access token: the `run_time` at
         # which to stop waiting. Meanwhile, nothing more is sent on the old stream.
         self._replace_at: float | None = None
+        # True until the server has accepted or rejected a new JWT. Meanwhile, nothing is
+        # sent on the old stream, whose own JWT may have expired.
+        self._is_checking_jwt = False
+        self._is_jwt_check_sent = False
         self._ping_at = 0.0
 
     def wake(self) -> None:
@@ -234,13 +242,22 @@ class Connection:
     def _on_unary_response(
         self, link: Link, call_id: int, response: _messages.Message | Error, now: float
     ) -> None:
-        if isinstance(response, Displaced):
+        if isinstance(response, Displaced) and call_id != _JWT_CHECK_ID:
             return self.session.on_unary_displaced(call_id)
         if link is self._spare and isinstance(response, Unavailable):
             # A load balancer may have routed this link to a standby.
             self._spare = None
             self._spare_servers.fail_over(response, now)
-        self.session.on_unary_result(call_id, response, now)
+        self._on_unary_result(call_id, response, now)
+
+    def _on_unary_result(
+        self, call_id: int, response: _messages.Message | Error, now: float
+    ) -> None:
+        if call_id != _JWT_CHECK_ID:
+            return self.session.on_unary_result(call_id, response, now)
+        if self._is_checking_jwt and not isinstance(response, Error):
+            self._plan_reconnect()
+        self._end_jwt_check()
 
     def _on_token_result(self) -> None:
         self._notice_new_token(clock())
@@ -351,7 +368,7 @@ class Connection:
         if self._spare and self._spare.is_draining():
             self._spare = None
             self._spare_servers.keep()
-        has_unary = self.session.has_unary()
+        has_unary = self.session.has_unary() or self._is_checking_jwt
         if has_unary and not self._spare and self._needs_spare():
             self._spare = self._open_link(self._spare_servers)
         for link in self._links:
@@ -371,10 +388,24 @@ class Connection:
         self._headers = self._settings.headers()
         if not self._main or not self._stream or self._headers == self._stream_headers:
             return
-        if self._replace_at is None and self._tokens.allows_change(now):
-            self._replace_at = (
-                self.session.requests.run_time + _RESPONSE_TIMEOUT_SECONDS
-            )
+        if self._replace_at is not None or not self._tokens.allows_change(now):
+            return
+        # The server may be unable to fetch a new JWT's signing key, whereas the open
+        # stream keeps its locks even after its own JWT has expired.
+        is_jwt = self._headers.get("authorization", "").startswith(_JWT_PREFIX)
+        if is_jwt and self.session.requests.is_welcomed:
+            self._is_checking_jwt = True
+        else:
+            self._plan_reconnect()
+
+    def _plan_reconnect(self) -> None:
+        self._replace_at = self.session.requests.run_time + _RESPONSE_TIMEOUT_SECONDS
+
+    def _end_jwt_check(self) -> None:
+        if self._is_checking_jwt:
+            self._tokens.postpone_check(clock())
+        self._is_checking_jwt = False
+        self._is_jwt_check_sent = False
 
     def _reconnect_for_new_token(self, now: float) -> None:
         """Reconnects if the access token has changed. First waits for the responses in
@@ -395,6 +426,12 @@ class Connection:
         return http.is_draining or http.streams_max <= 1
 
     def _send_unary(self, link: Link, channel: Channel) -> None:
+        if self._is_checking_jwt and not self._is_jwt_check_sent and link.has_room():
+            self._is_jwt_check_sent = True
+            stream = channel.start("GetServerInfo", self._headers)
+            link.is_used = True
+            link.calls[stream] = _JWT_CHECK_ID
+            channel.send(stream, _api.GetServerInfoRequest(), is_last=True)
         while self.session.has_unary() and link.has_room():
             call_id, call = self.session.next_unary()
             stream = channel.start(call.kind, self._headers)
@@ -404,7 +441,7 @@ class Connection:
 
     def _send_session(self, link: Link, channel: Channel, now: float) -> None:
         session = self.session
-        if self._replace_at is not None:
+        if self._replace_at is not None or self._is_checking_jwt:
             return
         if not self._stream:
             if not link.has_room() or self._tokens.delays_stream(now):
@@ -445,12 +482,13 @@ class Connection:
         link.record_failure()
         self._close_link(link)
         for call_id in link.calls.values():
-            self.session.on_unary_result(call_id, error, now)
+            self._on_unary_result(call_id, error, now)
         if link is self._main:
             self._fail_session(error)
         elif link is self._spare:
             self._spare = None
             self._spare_servers.fail_over(error, now, link.failure())
+            self._end_jwt_check()
             # Fail this attempt of the calls that were waiting for the link, so that
             # they retry after a delay and eventually time out.
             while not link.is_used and self.session.has_unary():
@@ -469,6 +507,7 @@ class Connection:
         self._main = None
         self._stream = 0
         self._replace_at = None
+        self._end_jwt_check()
         self._spare = None
         if keeps_server:
             self.servers.keep()

@@ -85,6 +85,9 @@ class TokenSource:
         self._pending = _FunctionCall(self._loop, now, self._on_returned)
         self._pending.start(function)
 
+    def postpone_check(self, now: float) -> None:
+        self.check_at = now + _CHECK_SECONDS
+
     def reload_file(self) -> None:
         settings = self._settings
         if not settings.has_token_file():

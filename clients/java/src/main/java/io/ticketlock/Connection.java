@@ -47,6 +47,9 @@ final class Connection implements Transport.Listener {
    */
   private static final Set<String> RESETS = Set.of("CANCELLED", "INTERNAL", "UNKNOWN");
 
+  /** The base64 encoding of the start of a JWT's header. */
+  private static final String JWT_PREFIX = "eyJ";
+
   final Session session;
   final Servers servers;
   private final Loop loop;
@@ -69,6 +72,13 @@ final class Connection implements Transport.Listener {
 
   /** The transport's access token is stale. It gets no new calls and is about to be replaced. */
   private boolean hasOldToken;
+
+  /**
+   * The server is checking a new JWT. Nothing is sent meanwhile, as the old one may have expired.
+   */
+  private boolean isCheckingJwt;
+
+  private long jwtCheckAt;
 
   /** The server rejected the last attempt's token, which may have been stale. */
   private boolean isRetryingRejection;
@@ -113,7 +123,7 @@ final class Connection implements Transport.Listener {
     }
     if (hasOldToken) {
       replaceToken();
-    } else if (transport != null) {
+    } else if (transport != null && !isCheckingJwt) {
       // Do not probe if only a unary call on another socket is outstanding: the response on the
       // stream would hide that the other socket is dead.
       if (!transport.hasSeveralSockets() || session.expectsMessage()) {
@@ -421,7 +431,32 @@ final class Connection implements Transport.Listener {
   }
 
   private void checkToken() {
-    hasOldToken = !transport.hasToken(settings.token.current());
+    String token = settings.token.current();
+    if (transport.hasToken(token)) {
+      hasOldToken = false;
+    } else if (!token.startsWith(JWT_PREFIX)) {
+      hasOldToken = true;
+    } else if (!hasOldToken && !isCheckingJwt && Clock.now() >= jwtCheckAt) {
+      checkJwt(token);
+    }
+  }
+
+  /**
+   * Keeps the stream until the server accepts a new JWT. The server may be unable to fetch its
+   * signing key, whereas the open stream keeps its locks even after its own JWT has expired.
+   */
+  private void checkJwt(String token) {
+    Transport carrier = transport;
+    isCheckingJwt = true;
+    carrier.tryToken(
+        token,
+        (response, error) -> {
+          if (carrier == transport) {
+            isCheckingJwt = false;
+            hasOldToken = error == null;
+            jwtCheckAt = Clock.now() + TOKEN_NANOS;
+          }
+        });
   }
 
   /**
@@ -638,6 +673,7 @@ final class Connection implements Transport.Listener {
     }
     transport = null;
     hasOldToken = false;
+    isCheckingJwt = false;
     unansweredSince = Clock.NEVER;
   }
 

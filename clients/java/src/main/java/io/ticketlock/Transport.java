@@ -171,14 +171,24 @@ final class Transport {
   void call(Message request, Call.Done done) {
     callsInFlight++;
     if (request instanceof GetLockRequest get) {
-      call(LockServiceGrpc.getGetLockMethod(), get, done);
+      call(LockServiceGrpc.getGetLockMethod(), get, token, done);
     } else if (request instanceof GetServerInfoRequest info) {
-      call(LockServiceGrpc.getGetServerInfoMethod(), info, done);
+      call(LockServiceGrpc.getGetServerInfoMethod(), info, token, done);
     } else if (request instanceof RenewRequest renew) {
-      call(LockServiceGrpc.getRenewMethod(), renew, done);
+      call(LockServiceGrpc.getRenewMethod(), renew, token, done);
     } else {
-      call(LockServiceGrpc.getUnlockMethod(), (UnlockRequest) request, done);
+      call(LockServiceGrpc.getUnlockMethod(), (UnlockRequest) request, token, done);
     }
+  }
+
+  /** Makes a call that succeeds if the server accepts {@code newToken}. */
+  void tryToken(String newToken, Call.Done done) {
+    callsInFlight++;
+    call(
+        LockServiceGrpc.getGetServerInfoMethod(),
+        GetServerInfoRequest.getDefaultInstance(),
+        newToken,
+        done);
   }
 
   /** True if unary calls may be using a different socket from the session. */
@@ -282,7 +292,7 @@ final class Transport {
   }
 
   private <Q, R extends Message> void call(
-      MethodDescriptor<Q, R> method, Q request, Call.Done done) {
+      MethodDescriptor<Q, R> method, Q request, String callToken, Call.Done done) {
     ClientCall<Q, R> call =
         channelForCalls()
             .newCall(
@@ -307,7 +317,7 @@ final class Transport {
             });
           }
         },
-        headers.with(token));
+        headers.with(callToken));
     call.request(1);
     call.sendMessage(request);
     call.halfClose();
