@@ -133,7 +133,8 @@ impl LockApi {
         let leaves_queue_at = request.options.leaves_queue_at;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
         let events = self.service.lock(request, probe).await?;
-        let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
+        let holder = caller.as_holder();
+        let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, holder);
         responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
         responses.leaves_queue_at = leaves_queue_at;
         Ok(responses)

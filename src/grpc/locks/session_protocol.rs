@@ -41,6 +41,8 @@ pub(super) struct Protocol {
     pub buffer: ResponseBuffer,
     telemetry: Arc<Telemetry>,
     caller: Caller,
+    /// The caller for the locks that the session already has; see [`Caller::as_holder`].
+    holder: Caller,
     pub stream: CountedStream,
     /// The partition scope for the `List` call in progress. A session runs only one at a time.
     list_scope: Option<v1::PartitionScope>,
@@ -90,6 +92,7 @@ impl Protocol {
             service,
             buffer: ResponseBuffer::new(bytes_max.min(MESSAGE_BYTES)),
             telemetry,
+            holder: caller.as_holder(),
             caller,
             stream,
             list_scope: None,
@@ -185,11 +188,17 @@ impl Protocol {
         self.session.holding() + self.session.waiting() > 0
     }
 
-    /// Returns the caller for unlocks and renewals, which outlast its JWT while the session has locks.
-    fn holder(&self) -> &Caller {
-        match &self.stream.access {
-            Some(access) if self.has_locks() => &access.caller,
-            _ => &self.caller,
+    /// Runs `admit` for an unlock or a renewal. After the JWT has expired, only the session's own keys pass.
+    fn admit_holder(
+        &mut self,
+        key: &Arc<str>,
+        admit: impl Fn(&Service, &Caller) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        match admit(&self.service, &self.caller) {
+            Err(error) if error.reason() == ErrorReason::Unauthenticated && self.session.has_lock_on(key) => {
+                admit(&self.service, &self.holder)
+            }
+            result => result,
         }
     }
 
@@ -258,13 +267,19 @@ impl Protocol {
                     ));
                 }
                 let unlock = requests::take_unlock(owner, request, limits)?;
-                calls::admit_unlock(&self.service, self.holder(), &unlock)?;
+                self.admit_holder(&unlock.key, |service, caller| {
+                    calls::admit_unlock(service, caller, &unlock)
+                })?;
                 self.session.unlock(id, unlock);
             }
 
             Some(Call::Renew(item)) => {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
-                calls::admit_renewal(&self.service, self.holder(), &renewal)?;
+                if let requests::ValidatedRenewal::Valid(renew) = &renewal {
+                    self.admit_holder(&renew.key, |service, caller| {
+                        calls::admit_renewal(service, caller, &renewal)
+                    })?;
+                }
                 match renewal {
                     requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
                     requests::ValidatedRenewal::InvalidTtl => {
@@ -378,7 +393,7 @@ impl Protocol {
                 }
                 self.end_measurement(id);
                 self.buffer
-                    .push_with(|| responses::session_event(id, *as_of, event, &self.caller));
+                    .push_with(|| responses::session_event(id, *as_of, event, &self.holder));
             }
             StreamItem::Unlock(Ok(reply)) => {
                 self.end_measurement(id);

@@ -3,7 +3,7 @@
 //! When the stream closes, the session reports the disconnect to the shards. Each request's `on_disconnect` policy then
 //! determines how long it survives.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,6 +29,8 @@ pub struct Session {
     queue: Arc<EventQueue>,
     /// The session's lock requests, by call ID.
     locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
+    /// The key and call ID of each lock, including some that have ended. Built on demand, and discarded by a new lock.
+    calls_by_key: Option<BTreeSet<(Arc<str>, u64)>>,
     /// See [`holding`](Self::holding).
     holding: usize,
     /// The number of lock, unlock and renew calls that have not received a reply or event yet.
@@ -54,6 +56,7 @@ struct HeartbeatInProgress {
 }
 
 struct SessionLock {
+    key: Arc<str>,
     address: LockAddress,
     is_holding: bool,
     /// True once the client has read an event for this lock.
@@ -88,6 +91,7 @@ impl Session {
             queue,
             locks: HashMap::with_hasher(sessions.hasher.clone()),
             holding: 0,
+            calls_by_key: None,
             unanswered: 0,
             is_heartbeat_due: false,
             heartbeat: None,
@@ -141,6 +145,16 @@ impl Session {
         self.locks.contains_key(&call)
     }
 
+    /// True if a lock request for `key` has not ended yet. The first call after a new request indexes all locks.
+    pub(crate) fn has_lock_on(&mut self, key: &Arc<str>) -> bool {
+        let calls = self.calls_by_key.get_or_insert_with(|| {
+            let locks = self.locks.iter();
+            locks.map(|(call, lock)| (Arc::clone(&lock.key), *call)).collect()
+        });
+        let mut of_key = calls.range((Arc::clone(key), 0)..=(Arc::clone(key), u64::MAX));
+        of_key.any(|(_, call)| self.locks.contains_key(call))
+    }
+
     /// True if `call` is the ID of a lock request that has neither been granted nor ended.
     pub(crate) fn is_waiting(&self, call: u64) -> bool {
         self.locks.get(&call).is_some_and(|lock| !lock.is_holding)
@@ -160,6 +174,7 @@ impl Session {
         let shard = shards.for_key(&request.spec.key);
         // Order (Q3): register the lock before calling the shard, so that dropping the session always detaches it.
         let lock = SessionLock {
+            key: Arc::clone(&request.spec.key),
             address: LockAddress {
                 shard: shard.number,
                 stream,
@@ -169,6 +184,7 @@ impl Session {
             granted_in: None,
         };
         self.unanswered += 1;
+        self.calls_by_key = None;
         let lock = self.locks.entry(call).insert_entry(lock).into_mut();
         let checked_owner = request.detect_deadlock.then(|| Arc::clone(&request.spec.owner));
         if shard.request_lock(request, &self.queue, call) {
