@@ -171,6 +171,12 @@ impl AccessText {
         tokens
     }
 
+    /// Returns true if an `[[issuer.workload]]` admits the identity, which then needs no access token.
+    #[must_use]
+    pub fn has_workload(&self, identity: &str) -> bool {
+        self.parsed.has_workload(identity)
+    }
+
     /// Describes what an identity may do, with one text for each prefix.
     #[must_use]
     pub fn rights(&self, identity: &str) -> Vec<String> {
@@ -235,7 +241,8 @@ impl AccessText {
         if self.parsed.has_workload(identity) {
             return Err(format!(
                 "identity {identity:?} belongs to an [[issuer.workload]], which would also gain permissions for {}. \
-                 Nothing was changed. Invite a new identity, or add a [[rule]] to the access file",
+                 Nothing was changed. Invite a new identity, or add a [[rule]] to the access file. If the server \
+                 ignores that rule because of an earlier `invite --remove`, rename the identity in the file",
                 describe(prefix, &missing)
             ));
         }

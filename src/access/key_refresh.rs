@@ -22,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Bound: the time between two fetches from one issuer, whatever tokens clients send.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// The longest time between failing fetches.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// How long a fetch proves that a key does not exist. The issuer may publish it at any time.
+const MISSING_LIFETIME: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many consecutive failures raise the warning while there are keys to fall back on.
 const FAILURES_MAX: u32 = 3;
@@ -40,7 +44,8 @@ pub(super) struct FetchState {
     is_reloaded: bool,
     /// The hashes of the unknown key IDs that clients have sent since the latest fetch started.
     wanted: BTreeSet<String>,
-    /// The key IDs that were wanted before the latest fetch and that its result lacks. Empty after a failure.
+    /// The key IDs that were wanted before the latest fetch and that its result lacks. Empty after a failure, and
+    /// after `MISSING_LIFETIME`.
     missing: BTreeSet<String>,
     /// Consecutive failures.
     failures: u32,
@@ -48,10 +53,13 @@ pub(super) struct FetchState {
 }
 
 impl FetchState {
-    fn is_due(&self, now: Time) -> bool {
-        let is_urgent = self.is_reloaded || self.failures > 0 || !self.wanted.is_empty();
+    fn is_due(&self, now: Time, has_keys: bool) -> bool {
+        let is_urgent = self.is_reloaded || !has_keys || !self.wanted.is_empty();
         let interval = if is_urgent {
             FETCH_INTERVAL_MIN
+        } else if self.failures > 0 {
+            let factor = 2_u32.saturating_pow(self.failures - 1);
+            FETCH_INTERVAL_MIN.saturating_mul(factor).min(BACKOFF_MAX)
         } else {
             REFRESH_INTERVAL
         };
@@ -65,9 +73,14 @@ impl Access {
         let mut running = FuturesUnordered::new();
         loop {
             for issuer in &self.current().rules.issuers {
+                let has_keys = self.sources.lock().keys.contains_key(&issuer.url);
+                let now = clock.now();
                 let mut states = self.fetches.lock();
                 let state = states.entry(issuer.url.clone()).or_default();
-                if state.is_due(clock.now()) {
+                if state.ended.is_some_and(|ended| now >= ended.after(MISSING_LIFETIME)) {
+                    state.missing.clear();
+                }
+                if state.is_due(now, has_keys) {
                     state.is_running = true;
                     state.is_reloaded = false;
                     running.push(self.refresh(Arc::clone(issuer), std::mem::take(&mut state.wanted), clock));
@@ -113,6 +126,9 @@ impl Access {
 
     fn set_keys(&self, issuer: &str, set: KeySet) {
         let mut sources = self.sources.lock();
+        if !sources.has_issuer(issuer) {
+            return;
+        }
         let is_changed = sources.keys.get(issuer).is_none_or(|earlier| earlier.keys != set.keys);
         let keys = set.keys.len();
         sources.keys.insert(issuer.to_owned(), set);
@@ -172,7 +188,7 @@ impl Access {
     /// Returns the Unix time in seconds at which each issuer's keys were fetched, by this server or another.
     pub(crate) fn key_fetch_times(&self) -> BTreeMap<String, u64> {
         let sources = self.sources.lock();
-        let keys = sources.keys_in_use();
+        let keys = sources.keys.iter();
         keys.map(|(issuer, set)| (issuer.clone(), set.fetched)).collect()
     }
 }
@@ -185,7 +201,7 @@ impl IssuerKeys for Access {
         let mut is_changed = false;
         for (issuer, set) in stored {
             let own = sources.keys.get(&issuer);
-            if own.is_none_or(|own| own.fetched <= set.fetched) {
+            if sources.has_issuer(&issuer) && own.is_none_or(|own| own.fetched <= set.fetched) {
                 is_changed |= own.is_none_or(|own| own.keys != set.keys);
                 sources.keys.insert(issuer, set);
             }
@@ -197,10 +213,9 @@ impl IssuerKeys for Access {
 
     fn to_store(&self) -> String {
         let sources = self.sources.lock();
-        let keys = BTreeMap::from_iter(sources.keys_in_use());
-        if keys.is_empty() {
+        if sources.keys.is_empty() {
             return String::new();
         }
-        serde_json::to_string(&keys).expect("internal error: cannot encode the issuers' keys")
+        serde_json::to_string(&sources.keys).expect("internal error: cannot encode the issuers' keys")
     }
 }

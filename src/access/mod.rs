@@ -34,7 +34,7 @@ use crate::system::watched_files::WatchedFiles;
 use crate::text::quoted_name;
 use edit::AccessText;
 use expiry::TokenExpiry;
-use jwt::keys::{KeySet, KeySets};
+use jwt::keys::KeySets;
 use jwt::verifier::{Jwt, Rejection, Verifier, is_jwt};
 use key_refresh::FetchStates;
 use rules::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule};
@@ -75,14 +75,13 @@ struct Sources {
     file: AccessText,
     /// After an error, the removals are unknown, so nobody is admitted.
     stored: Result<StoredEntries, String>,
-    /// Includes the stored keys of issuers that the file does not have yet.
+    /// Only for the issuers in `file`, so that removing an issuer discards its keys for good.
     keys: KeySets,
 }
 
 impl Sources {
-    fn keys_in_use(&self) -> impl Iterator<Item = (&String, &KeySet)> {
-        let issuers = self.file.parsed.issuers.iter();
-        issuers.filter_map(|issuer| self.keys.get_key_value(&issuer.url))
+    fn has_issuer(&self, url: &str) -> bool {
+        self.file.parsed.issuers.iter().any(|issuer| issuer.url == url)
     }
 }
 
@@ -142,7 +141,7 @@ impl Access {
         let mut sources = self.sources.lock();
         let earlier = std::mem::replace(&mut sources.file, file);
         for issuer in earlier.parsed.issuers {
-            if sources.file.parsed.issuers.iter().all(|kept| kept.url != issuer.url) {
+            if !sources.has_issuer(&issuer.url) {
                 sources.keys.remove(&issuer.url);
             }
         }
@@ -170,12 +169,19 @@ impl Access {
 
         for rule in stored.removed_from(&file.parsed).rules {
             let has_token = combined.tokens.values().any(|token| *token.identity == rule.identity);
-            if (has_token || combined.has_workload(&rule.identity)) && !combined.rules.contains(&rule) {
+            let has_workload = combined.has_workload(&rule.identity);
+            if (has_token || has_workload) && !combined.rules.contains(&rule) {
+                // `invite` refuses to add rules for a workload.
+                let remedy = if has_workload {
+                    "rename the identity in its [[issuer.workload]] and [[rule]] entries"
+                } else {
+                    "invite the identity again"
+                };
                 tracing::warn!(
                     identity = rule.identity,
                     prefix = rule.prefix,
                     "ignoring a rule in the access file because `ticketlock invite` has removed it; delete the rule, or \
-                     invite the identity again"
+                     {remedy}"
                 );
             }
         }

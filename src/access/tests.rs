@@ -132,6 +132,15 @@ fn the_newest_keys_apply() {
     assert_eq!(access.to_store(), "");
 }
 
+#[test]
+fn stored_keys_of_a_removed_issuer_do_not_return_with_it() {
+    let signer = Signer::new();
+    let access = load("");
+    access.merge_stored(&signer.stored(1, json!({})));
+    access.replace(AccessText::parse(with_claims("{ sub = 's' }")).expect("a valid file"));
+    assert!(admit(&access, &signer.token()).is_none());
+}
+
 /// Goal: a key is only used for the purpose that it states, and an unknown critical header is rejected.
 #[test]
 fn restrictions_of_keys_and_headers_apply() {
@@ -156,6 +165,22 @@ fn a_stored_token_can_have_the_form_of_a_jwt() {
     let token = Signer::new().token();
     let access = load(&format!("[[token]]\nidentity = 'old'\nsha256 = '{}'", hash(&token)));
     assert_eq!(admit(&access, &token).expect("a known token").identity(), Some("old"));
+}
+
+#[test]
+fn a_github_subject_must_name_a_repository() {
+    let parse = |claims| {
+        let text = with_claims(claims).replace("//i", "//token.actions.githubusercontent.com");
+        file::parse(&text, drop).map(drop)
+    };
+    for shared in [
+        "{ sub = 'environment:prod' }",
+        "{ sub = ['repo:shop/web:environment:prod', 'job_workflow_ref:shop/ci/a.yml@main'] }",
+    ] {
+        assert!(parse(shared).unwrap_err().contains("customize its sub"));
+    }
+    assert_eq!(parse("{ sub = 'repo:shop/web:environment:prod' }"), Ok(()));
+    assert_eq!(parse("{ sub = 'environment:prod', repository_id = '7' }"), Ok(()));
 }
 
 /// Goal: servers with different entries have different digests, and stored invitations keep a file's entries.

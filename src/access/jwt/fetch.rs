@@ -123,6 +123,11 @@ async fn connect(url: &Uri) -> Result<TcpStream, FetchError> {
         return Ok(direct.oneshot(url.clone()).await?.into_inner());
     };
 
+    // The tunnel uses plain TCP, which would expose the password of a proxy that expects TLS.
+    if proxy.uri().scheme_str() != Some("http") {
+        return Err("the proxy in HTTPS_PROXY must have an http:// URL; change it, or add the host to NO_PROXY".into());
+    }
+
     let mut tunnel = Tunnel::new(proxy.uri().clone(), direct);
     if let Some(login) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(login.clone());

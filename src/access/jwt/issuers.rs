@@ -20,6 +20,13 @@ const PINNING_CLAIMS: [&[&str]; 4] = [
 ];
 const UNPINNED: &str = "this workload would admit strangers; its claims must include sub, repository_id (GitHub), \
      project_id (GitLab), or \"kubernetes.io\".namespace, with the quotes";
+/// How the URLs of GitHub's issuers start, including those of enterprises.
+const GITHUB_URL_START: &str = "https://token.actions.";
+/// How a GitHub subject that names a repository starts. Any repository can customize its subject, and so obtain
+/// others, such as `environment:prod`.
+const REPOSITORY_SUBJECTS: [&str; 3] = ["repo:", "repository:", "repository_id:"];
+const SHARED_SUBJECT: &str = "this workload would admit strangers, because any GitHub repository can customize its \
+     sub; add repository_id, or use a sub that starts with repo:";
 const EVENT_CLAIM: &str = "event_name";
 /// The GitHub event that runs in a repository's name for a stranger's pull request.
 const UNTRUSTED_EVENT: &str = "pull_request_target";
@@ -122,7 +129,8 @@ impl Issuer {
             return Err((entry.audience.span(), problem));
         }
 
-        let workloads = entry.workload.into_iter().map(Workload::parse);
+        let is_github = url.starts_with(GITHUB_URL_START);
+        let workloads = entry.workload.into_iter().map(|it| Workload::parse(it, is_github));
         Ok(Self {
             url: entry.url.into_inner(),
             audience: entry.audience.into_inner(),
@@ -154,7 +162,7 @@ impl Issuer {
 }
 
 impl Workload {
-    fn parse(entry: WorkloadEntry) -> Result<Self, Problem> {
+    fn parse(entry: WorkloadEntry, is_github: bool) -> Result<Self, Problem> {
         let mut workload = Self {
             identity: entry.identity.into_inner().into(),
             claims: BTreeMap::new(),
@@ -165,7 +173,17 @@ impl Workload {
         if !workload.claims.keys().any(|path| is_pinning(path)) {
             return Err((span, UNPINNED));
         }
+        if is_github && !workload.names_repository() {
+            return Err((span, SHARED_SUBJECT));
+        }
         Ok(workload)
+    }
+
+    fn names_repository(&self) -> bool {
+        let is_repository = |subject: &String| REPOSITORY_SUBJECTS.iter().any(|start| subject.starts_with(start));
+        let mut claims = self.claims.iter();
+        claims
+            .any(|(path, values)| path == &["repository_id"] || (path == &["sub"] && values.iter().all(is_repository)))
     }
 
     fn add_claims(&mut self, parent: &[String], table: &Table) -> Result<(), &'static str> {

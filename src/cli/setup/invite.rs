@@ -424,6 +424,12 @@ async fn remove(target: &Target<'_>, name: &str, args: &InviteArgs) -> anyhow::R
             ));
             notes.push(way_back(identity, args));
         }
+        if access.has_workload(identity) {
+            notes.push(format!(
+                "warning: an [[issuer.workload]] still admits {identity:?}, with all its permissions; to revoke that \
+                 too, delete the entry from the access file on every server"
+            ));
+        }
         let removed = format!("{} for {identity:?}", counted(tokens.len() as u64, "invitation"));
         Ok((removed, notes))
     };

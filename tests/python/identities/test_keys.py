@@ -68,6 +68,17 @@ class KeysTest(IssuerTest):
             old, "UNAUTHENTICATED: the JWT's signing key (kid) is not among"
         )
 
+    def test_a_key_that_was_missing_earlier_is_retryable_again(self) -> None:
+        self.start_with_keys()
+        _, claims, signature = self.provider.token().split(".")
+        token = f"{encoded({'alg': 'RS256', 'kid': 'later'})}.{claims}.{signature}"
+        fetches = self.provider.count("key_requests")
+        self.assertRegex(self.outcome(token), f"^{PENDING}")
+        wait_for("a fetch", lambda: self.provider.count("key_requests") > fetches)
+        # Polling with the token would cause fetches, each of which renews the verdict.
+        self.wait_for_expiry(self.provider.token(seconds=14))
+        self.assertRegex(self.outcome(token), f"^{PENDING}")
+
     def test_a_flood_of_unknown_keys_causes_few_fetches_and_no_delay(self) -> None:
         self.start_with_keys()
         good = self.provider.token()
@@ -181,6 +192,13 @@ class KeysTest(IssuerTest):
             self.wait_for_warning("invalid peer certificate")
             self.server.stop()
         self.assertEqual(self.provider.count("key_requests"), 0)
+
+    def test_only_an_http_proxy_is_used(self) -> None:
+        for scheme in "https", "socks5":
+            url = f"{scheme}://ann:secret@127.0.0.1:{self.provider.port}"
+            self.start("env", "-i", f"HTTPS_PROXY={url}")
+            self.wait_for_warning("must have an http:// URL")
+            self.server.stop()
 
     def test_keys_are_fetched_through_the_proxy_and_only_for_an_issuer(self) -> None:
         proxy = self.enterContext(

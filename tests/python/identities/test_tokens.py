@@ -187,6 +187,11 @@ class TokensTest(IssuerTest):
             return {"key": key, "request_id": key.encode() * 16, "ttl": {"seconds": 60}}
 
         held = {"key": "a", "fencing_token": call(lock=lock("a")).granted.fencing_token}
+        other = self.locks.TryLock(
+            lock_pb2.TryLockRequest(key="c", owner="ann", ttl={"seconds": 60}),
+            metadata=bearer(self.provider.token()),
+        )
+        foreign = {"key": "c", "fencing_token": other.granted.fencing_token}
         watch = self.locks.WatchLocks(
             lock_pb2.WatchLocksRequest(), metadata=bearer(token), timeout=60
         )
@@ -195,7 +200,13 @@ class TokensTest(IssuerTest):
         ):
             list(watch)
 
-        for request in {"lock": lock("b")}, {"get": {"key": "a"}}, {"list": {}}:
+        for request in (
+            {"lock": lock("b")},
+            {"get": {"key": "a"}},
+            {"list": {}},
+            {"renew": foreign},
+            {"unlock": foreign},
+        ):
             self.assertEqual(call(**request).error.reason, "UNAUTHENTICATED")
         self.assertEqual(call(renew=held).renew.status, lock_pb2.RENEW_STATUS_RENEWED)
         self.assertEqual(
@@ -203,6 +214,19 @@ class TokensTest(IssuerTest):
         )
         with self.assertRaisesRegex(grpc.RpcError, "the JWT has expired"):
             call(renew=held)
+
+    def test_a_waiter_still_sees_the_holder_after_its_token_expires(self) -> None:
+        self.start_with_keys()
+        self.locks.TryLock(
+            lock_pb2.TryLockRequest(key="a", owner="ann", ttl={"seconds": 60}),
+            metadata=bearer(self.provider.token()),
+        )
+        request = lock_pb2.LockRequest(
+            key="a", owner="bob", wait_timeout={"seconds": 5}
+        )
+        token = self.provider.token(seconds=4)
+        *_, last = self.locks.Lock(request, metadata=bearer(token), timeout=60)
+        self.assertIn('owner: "web/ann"', str(last.refused))
 
     def test_a_stream_ends_if_its_entry_gives_another_identity(self) -> None:
         self.start_with_keys()
@@ -223,7 +247,8 @@ class TokensTest(IssuerTest):
         invite = [binary("TICKETLOCK_BIN"), "invite", "--dir", setup]
         run(*invite, "web", "--prefix=deploy/")
         access.write_text(access.read_text() + self.provider.entry())
-        run(*invite, "--remove", "web")
+        removal = run(*invite, "--remove", "web")
+        self.assertIn('[[issuer.workload]] still admits "web"', removal.stderr)
         migrated = access.read_text()
         self.assertNotIn("sha256 =", migrated)
         self.assertIn('prefix = "deploy/"', migrated)
