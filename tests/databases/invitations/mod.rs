@@ -257,7 +257,7 @@ async fn compaction_keeps_the_entries() {
     let client = Client::builder().endpoint(&site.first.endpoint).token(&token);
     let client = client.expect("a valid token").connect().await.expect("connected");
     let cycle = async |number: u32| {
-        let guard = client.lock(&format!("ads/{number:0500}")).await.expect("granted");
+        let guard = client.lock(format!("ads/{number:0500}")).await.expect("granted");
         guard.unlock(Outcome::default()).await.expect("released");
     };
     wait_until_async("the entry is no longer needed", async || {
