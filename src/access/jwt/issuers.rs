@@ -156,9 +156,22 @@ impl Issuer {
         let problem = "the JWT matches no [[issuer.workload]] in the server's access file";
         Err(match closest {
             Some(claim) => format!("{problem}; the closest entry does not list its {claim}"),
-            None => format!("{problem}; add one for its subject, namespace, repository_id or project_id"),
+            None => format!(
+                "{problem}; if this workload should have access, add one for its {}",
+                describe_pin(claims)
+            ),
         })
     }
+}
+
+/// Names the claim with which an entry would pin this token. An ID comes with its value, which the subject does not show.
+fn describe_pin(claims: &Json) -> String {
+    let describe = |name: &str| {
+        let id: u64 = claims.get(name)?.as_str()?.parse().ok()?;
+        Some(format!("{name} {id}"))
+    };
+    let id = ["repository_id", "project_id"].into_iter().find_map(describe);
+    id.unwrap_or_else(|| "subject or namespace".to_owned())
 }
 
 impl Workload {
