@@ -25,8 +25,9 @@ NAME = "etcd.test"
 ADDRESSES = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 PROXY_ADDRESS = "127.0.0.9"
 CLIENT_PORT, PEER_PORT, METRICS_PORT = 2379, 2380, 2381
-# One connection each for the journal and the reserve, and three additional ones that each try up to three addresses.
-CONNECTIONS_MAX = 2 + 3 * len(ADDRESSES)
+# One connection each for the journal, the status records and the reserve. The first two each open three additional ones, which try
+# up to three addresses.
+CONNECTIONS_MAX = 3 + 2 * 3 * len(ADDRESSES)
 
 
 class Member:
