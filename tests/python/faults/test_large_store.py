@@ -79,10 +79,11 @@ class LargeStoreTest(unittest.TestCase):
         writers = "select count(distinct writer) from journal"
         before = int(psql(self.store, writers))
 
-        # After a shutdown, a starting server takes over before it has loaded anything.
+        # A server that is still loading takes over after 3 s, unless another one has.
         self.slow.touch()
         loading = self.serve()
         wait_for("the takeover is slowed down", lambda: not self.slow.exists())
+        wait_for("the takeover", lambda: int(psql(self.store, writers)) > before)
         standby = self.serve()
         wait_for("a server is active", lambda: is_ready(loading) or is_ready(standby))
         self.assertEqual(int(psql(self.store, writers)), before + 1)
