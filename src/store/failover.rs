@@ -101,9 +101,10 @@ impl Failover {
         self.opening_shards.load(Ordering::SeqCst) > 0
     }
 
-    /// Returns how long this server has had no client.
+    /// Returns how long this server has had no client. The time in which it opens shards does not count: it cannot accept
+    /// clients then, and a successor would have to open them again.
     pub(super) fn unserved_for(&self) -> Duration {
-        if self.open_streams.load(Ordering::SeqCst) > 0 {
+        if self.open_streams.load(Ordering::SeqCst) > 0 || self.is_opening_shards() {
             return Duration::ZERO;
         }
         self.clock.now().since(Time(self.served_at.load(Ordering::SeqCst)))
@@ -137,6 +138,7 @@ impl Drop for OpenStream {
 
 impl Drop for OpeningShard<'_> {
     fn drop(&mut self) {
+        self.0.note_served(Duration::ZERO);
         self.0.opening_shards.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -167,8 +167,18 @@ async fn the_heartbeats_continue_while_a_shard_opens() {
         ..ServerConfig::default()
     });
     let store = Arc::new(store.expect("the journal is readable"));
-    let service = Service::start(store, config, Clock::new(), ids, Arc::new(SlowOpening(journal))).await;
+    let observer = Arc::new(SlowOpening(journal.clone()));
+    let service = Service::start(store, config, Clock::new(), ids, observer).await;
     let service = service.expect("it starts as a standby");
     wait_until_async("the service is ready", async || service.ready().is_ok()).await;
     service.shutdown(SECOND).await;
+
+    // A standby must not take that time for a lack of clients (J11). The first entries precede the opening.
+    let state = journal.state();
+    let headers = state
+        .entries
+        .iter()
+        .map(|(_, entry)| EntryHeader::decode(entry).expect("an entry").0);
+    let while_opening = headers.skip(3).filter(|header| header.unserved_for.is_zero());
+    assert!(while_opening.count() >= 2);
 }
