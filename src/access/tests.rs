@@ -177,7 +177,11 @@ fn a_github_subject_must_name_a_repository() {
         "{ sub = 'environment:prod' }",
         "{ sub = ['repo:shop/web:environment:prod', 'job_workflow_ref:shop/ci/a.yml@main'] }",
     ] {
-        assert!(parse(shared).unwrap_err().contains("customize its sub"));
+        assert!(
+            parse(shared)
+                .expect_err("it admits strangers")
+                .contains("customize its sub")
+        );
     }
     assert_eq!(parse("{ sub = 'repo:shop/web:environment:prod' }"), Ok(()));
     assert_eq!(parse("{ sub = 'environment:prod', repository_id = '7' }"), Ok(()));
