@@ -160,12 +160,17 @@ impl Ledger {
             }
             (Command::Renew(renew), Reply::Renew(left)) => self.note_renewal(renew, *left),
             (Command::Heartbeat(renewals), Reply::Heartbeat(leases)) => self.note_renewal(&renewals[0], leases[0]),
-            (Command::Unlock(unlock), Reply::Unlock(Ok(UnlockReply::Released(_)))) => self.waive(&Claim {
-                key: Arc::clone(&unlock.key),
-                owner: Arc::clone(&unlock.owner),
-                request_id: unlock.request_id,
-                only_stream: None,
-            }),
+            (Command::Unlock(unlock), Reply::Unlock(Ok(UnlockReply::Released(_)))) => {
+                let claim = Claim {
+                    key: Arc::clone(&unlock.key),
+                    owner: Arc::clone(&unlock.owner),
+                    request_id: unlock.request_id,
+                    only_stream: None,
+                };
+                self.waive(&claim);
+                // The claim's stream has ended, and says nothing about a later claim with the same request ID.
+                self.streams.retain(|_, open| open.claim != claim);
+            }
             _ => {}
         }
     }

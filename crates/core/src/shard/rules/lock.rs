@@ -341,6 +341,12 @@ impl Shard {
                 // message (T2).
                 hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
+            if claim.has_default_policy() && claim.stream.is_none() {
+                // The client may still rely on the lease that its closed stream left, but `connect` resets
+                // `kept_until` (T11).
+                let promised = claim.kept_until.min(step.now.after(hold.longest_lease));
+                hold.lease_end = hold.lease_end.max(promised);
+            }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
                 is_record_changed |= hold.ack.is_stored_as_unacked();
                 hold.ack.acknowledge();

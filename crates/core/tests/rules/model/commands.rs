@@ -184,6 +184,7 @@ impl Model {
             return ModelReply::Denied("superseded");
         }
 
+        let left_by_stream = claim.kept_until.filter(|_| claim.has_default_policy);
         claim.attach_number = request.attach_number;
         claim.has_default_policy = request.options.outlives_stream && claim.on_disconnect == OnDisconnect::Release;
         claim.kept_until = None;
@@ -197,6 +198,9 @@ impl Model {
         if let Some(hold) = &mut ticket.hold {
             if !leased {
                 hold.lease_end = hold.lease_end.max(now.after(ticket.ttl));
+            }
+            if let Some(end) = left_by_stream {
+                hold.lease_end = hold.lease_end.max(end.min(now.after(ticket.longest_lease)));
             }
             if request.stream.unwrap().kind == StreamKind::Plain {
                 hold.ack_deadline = None;
