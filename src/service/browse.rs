@@ -6,8 +6,8 @@ mod search;
 
 use std::collections::VecDeque;
 
-use ticketlock_core::Shard as Rules;
-use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::Shard;
+use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
 pub(crate) use self::search::Search;
@@ -98,7 +98,7 @@ impl Service {
         let mut listing = Listing::default();
         let mut walk = None;
         let shards = u64::from(self.shards().get());
-        let scan = shard::scan(&self.shards, |rules, step| {
+        let scan = shard::reads::scan(&self.shards, |rules, step| {
             // If the shard has only a few selected keys, the first scan step adds them all. Otherwise, it only chooses
             // between a folder walk and a full scan for the remaining steps.
             if step == 0 {
@@ -145,7 +145,7 @@ impl Listing {
     }
 
     /// Adds the next batch of keys. If the whole batch is in one folder, skips the rest of that folder.
-    fn walk_folders(&mut self, query: &BrowseQuery<'_>, rules: &Rules, walk: &mut FolderWalk) -> ScanStep {
+    fn walk_folders(&mut self, query: &BrowseQuery<'_>, rules: &Shard, walk: &mut FolderWalk) -> ScanStep {
         self.is_partial = true;
         let keys = query.selected.keys_in(rules, walk.after.as_deref(), FOLDER_BATCH_SIZE);
         let Some(last) = keys.last().map(|key| key.name().to_string()) else {

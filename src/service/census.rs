@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::Time;
 
 use super::Service;

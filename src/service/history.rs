@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::{Run, Skip};
+use ticketlock_core::job::{Run, UnrunJob};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
 
@@ -28,7 +28,7 @@ pub(crate) struct HistoryFilter {
 
 impl HistoryFilter {
     /// Returns a shard's runs for the selected keys, one slice per key.
-    fn runs_in<'a>(&'a self, rules: &'a Rules) -> Vec<&'a [Arc<Run>]> {
+    fn runs_in<'a>(&'a self, rules: &'a Shard) -> Vec<&'a [Arc<Run>]> {
         match &self.key {
             Some(key) => vec![rules.runs_of(key)],
             None => rules.runs_below(&self.prefix).collect(),
@@ -36,7 +36,7 @@ impl HistoryFilter {
     }
 
     /// Returns the skips and misses of the selected keys of a shard.
-    fn skips_in<'a>(&'a self, rules: &'a Rules) -> Vec<&'a Arc<Skip>> {
+    fn skips_in<'a>(&'a self, rules: &'a Shard) -> Vec<&'a Arc<UnrunJob>> {
         let prefix = &self.prefix;
         match &self.key {
             Some(key) => rules.skips_of(key).iter().chain(rules.misses_of(key)).collect(),
@@ -62,7 +62,7 @@ pub(crate) struct HistoryEvent {
 pub(crate) enum Recorded {
     Run(Arc<Run>),
     /// A skip or a miss.
-    Skip(Arc<Skip>),
+    Unrun(Arc<UnrunJob>),
 }
 
 #[derive(Default)]
@@ -138,7 +138,7 @@ impl Service {
         }
 
         let recent_tickets = BTreeSet::from_iter(recent.iter().map(|past| past.ticket));
-        let find = |rules: &Rules| self.find_records(rules, filter, &recent_tickets);
+        let find = |rules: &Shard| self.find_records(rules, filter, &recent_tickets);
         let found = match &filter.key {
             Some(key) => vec![self.read(key, Priority::High, |rules, _| find(rules)).await?],
             None => self.read_shards(|_, rules, _| find(rules)).await?,
@@ -209,7 +209,7 @@ impl Service {
 
     /// Returns a shard's runs and skips that match the filter, in any order: the latest `filter.limit + 1` of each
     /// kind, plus those of the `recent` tickets.
-    fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
+    fn find_records(&self, rules: &Shard, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
         let count = filter.limit + 1;
         // A key's runs are sorted by token. Its recent runs can have ended in another order, if they shared the lock.
         let per_key_max = count + self.config().runs.runs_per_key_max;
@@ -234,7 +234,7 @@ impl Service {
         move_latest_to_front(&mut skips, count, |skip| Position::of_skip(skip));
         for (index, skip) in skips.into_iter().enumerate() {
             if index < count || recent.contains(&skip.ticket) {
-                records.push(Recorded::Skip(Arc::clone(skip)));
+                records.push(Recorded::Unrun(Arc::clone(skip)));
             }
         }
         FoundRecords {
@@ -257,7 +257,7 @@ impl Service {
     }
 
     /// Returns the gaps in the runs, skips and misses of one shard.
-    fn gaps_of_jobs(&self, rules: &Rules, filter: &HistoryFilter) -> HistoryGaps {
+    fn gaps_of_jobs(&self, rules: &Shard, filter: &HistoryFilter) -> HistoryGaps {
         let mut gaps = HistoryGaps::default();
         let mut has_runs = false;
         for runs in self.own_runs(filter.runs_in(rules).into_iter()) {
@@ -347,7 +347,7 @@ impl Position {
         }
     }
 
-    fn of_skip(skip: &Skip) -> Self {
+    fn of_skip(skip: &UnrunJob) -> Self {
         Self {
             unix_seconds: skip.unix_seconds,
             number: skip.number,
@@ -359,21 +359,21 @@ impl Recorded {
     fn key(&self) -> &Arc<str> {
         match self {
             Self::Run(run) => &run.spec.key,
-            Self::Skip(skip) => &skip.spec.key,
+            Self::Unrun(skip) => &skip.spec.key,
         }
     }
 
     fn ticket(&self) -> TicketId {
         match self {
             Self::Run(run) => run.ticket,
-            Self::Skip(skip) => skip.ticket,
+            Self::Unrun(skip) => skip.ticket,
         }
     }
 
     fn position(&self) -> Position {
         match self {
             Self::Run(run) => Position::of_run(run),
-            Self::Skip(skip) => Position::of_skip(skip),
+            Self::Unrun(skip) => Position::of_skip(skip),
         }
     }
 }
@@ -395,7 +395,7 @@ impl From<Recorded> for HistoryEvent {
     fn from(recorded: Recorded) -> Self {
         let past = match &recorded {
             Recorded::Run(run) => ticket_of_run(run),
-            Recorded::Skip(skip) => ticket_of_skip(skip),
+            Recorded::Unrun(skip) => ticket_of_skip(skip),
         };
         Self {
             past,
@@ -417,11 +417,11 @@ fn ticket_of_run(run: &Run) -> PastTicket {
     }
 }
 
-fn ticket_of_skip(skip: &Skip) -> PastTicket {
+fn ticket_of_skip(skip: &UnrunJob) -> PastTicket {
     let (reason, token, cause) = match &*skip.cause {
         Cause::Missed(miss) => (miss.reason.clone(), miss.token, miss.cause.clone()),
         _ => (
-            EndReason::Refused(RefusedReason::Replaced),
+            EndReason::Refused(RefusedReason::Skipped),
             None,
             Some(Arc::clone(&skip.cause)),
         ),

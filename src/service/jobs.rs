@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::job::{MonitoredJob, Run};
 use ticketlock_core::types::Token;
 
@@ -87,7 +87,7 @@ impl Service {
     }
 
     /// Returns one shard's share of the result of [`jobs`](Self::jobs).
-    fn find_jobs(&self, rules: &Rules, prefixes: &PrefixSet, limit: usize, runs_max: usize) -> FoundJobs {
+    fn find_jobs(&self, rules: &Shard, prefixes: &PrefixSet, limit: usize, runs_max: usize) -> FoundJobs {
         let keys = self.own_runs(prefixes.runs_in(rules));
         let mut ranked: Vec<_> = keys
             .map(|runs| (JobRank::of(runs, runs_max, self.config()), runs))

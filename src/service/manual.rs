@@ -62,7 +62,7 @@ impl Service {
         let command = Command::Lock(LockRequest::new(spec, end.left));
         match shard.call_and_wait(command).await? {
             Reply::Lock(Ok(Some(ticket))) => Ok(ticket),
-            Reply::Lock(Err(refusal)) => Err(ApiError::Refused(refusal)),
+            Reply::Lock(Err(refusal)) => Err(ApiError::Command(refusal)),
             _ => Err(ApiError::Bug),
         }
     }

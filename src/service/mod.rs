@@ -52,7 +52,7 @@ use ticketlock_core::output::{KeyView, PendingRevoke, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{TicketId, Time, Token};
-use ticketlock_core::{Command, Shard as Rules};
+use ticketlock_core::{Command, Shard};
 
 use crate::config::ServerConfig;
 use crate::config::limits::Limits;
@@ -70,7 +70,7 @@ pub use shard::{HeartbeatResult, StreamItem, WatchEvent, WatchKind};
 pub use streams::{DetachProbe, LockStream, LockUpdate, Session, WatchStream};
 
 use context::Context;
-use shard::{Priority, Shard, Shards};
+use shard::{Priority, ShardRunner, Shards};
 use streams::Sessions;
 
 /// A handle to the running service, which runs until [`Service::shutdown`]. Clones refer to the same service.
@@ -114,7 +114,7 @@ impl Service {
             }
         } else {
             // Acquire the shards concurrently, so that they share an fsync.
-            let results = join_all(shards.iter().map(Shard::open_at_start)).await;
+            let results = join_all(shards.iter().map(ShardRunner::open_at_start)).await;
             for (shard, result) in shards.iter().zip(results) {
                 if let Err(error) = result {
                     context.observer.store_failed(shard.number, &error);
@@ -178,7 +178,7 @@ impl Service {
         request.stream = None;
         let shard = self.shards.for_key(&request.spec.key);
         match shard.call_and_wait(Command::TryLock(request)).await? {
-            Reply::TryLock(reply) => reply.map_err(ApiError::Refused),
+            Reply::TryLock(reply) => reply.map_err(ApiError::Command),
             _ => Err(ApiError::Bug),
         }
     }
@@ -187,7 +187,7 @@ impl Service {
     pub async fn unlock(&self, unlock: Unlock) -> Result<UnlockReply, ApiError> {
         let shard = self.shards.for_key(&unlock.key);
         match shard.call_and_wait(Command::Unlock(unlock)).await? {
-            Reply::Unlock(reply) => reply.map_err(ApiError::Refused),
+            Reply::Unlock(reply) => reply.map_err(ApiError::Command),
             _ => Err(ApiError::Bug),
         }
     }
@@ -230,23 +230,18 @@ impl Service {
     }
 
     /// Revokes the hold with `token` on behalf of an operator, or clears the lock delay that the hold left behind.
-    ///
-    /// If `within` is nonzero, the hold continues and the holder is only asked to release the lock within that time.
-    /// This call does not enforce the deadline.
     pub async fn revoke_hold(
         &self,
         key: Arc<str>,
         token: Token,
         by: Arc<str>,
         message: Arc<str>,
-        within: Duration,
     ) -> Result<ForceReply, ApiError> {
         let command = Command::ForceUnlock {
             key: Arc::clone(&key),
             token,
             by,
             message,
-            within,
         };
         match self.shards.for_key(&key).call_and_wait(command).await? {
             Reply::ForceUnlock(reply) => Ok(reply),
@@ -278,7 +273,7 @@ impl Service {
     /// whether that owner holds the key.
     pub async fn read_key(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ApiError> {
         let context = &self.shards.context;
-        let read = |rules: &Rules, now| context.read_key(rules, key, waiters_limit, caller, now);
+        let read = |rules: &Shard, now| context.read_key(rules, key, waiters_limit, caller, now);
         self.read(key, Priority::Normal, read).await
     }
 
@@ -310,7 +305,7 @@ impl Service {
         &self,
         key: &str,
         priority: Priority,
-        read: impl FnOnce(&Rules, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Result<T, ApiError> {
         self.shards.for_key(key).read_and_wait(priority, read).await
     }
@@ -318,7 +313,7 @@ impl Service {
     /// Calls `read` with each shard's number and state, then waits for all the shards' commits concurrently.
     pub(crate) async fn read_shards<T: Send + 'static>(
         &self,
-        read: impl Fn(u32, &Rules, Time) -> T,
+        read: impl Fn(u32, &Shard, Time) -> T,
     ) -> Result<Vec<T>, ApiError> {
         let mut replies = Vec::new();
         for shard in self.shards.iter() {

@@ -188,7 +188,7 @@ impl Service {
             for holder in &view.holders {
                 if holder.connected && !holder.spec.is_manual {
                     let key = Arc::clone(&view.key);
-                    self.revoke_hold(key, holder.token, Arc::clone(&by), Arc::clone(&message), Duration::ZERO)
+                    self.revoke_hold(key, holder.token, Arc::clone(&by), Arc::clone(&message))
                         .await?;
                 }
             }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::control::Scope;
 use ticketlock_core::job::Run;
 use ticketlock_core::shard::Survey;
-use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::Time;
 
 /// The minimum key budget for surveying a prefix, even if earlier prefixes have used up the shared limit.
@@ -43,7 +43,7 @@ impl PrefixSet {
     }
 
     /// Returns up to `limit` of a shard's matching keys that are in use and sort after `after`, in byte order.
-    pub(crate) fn keys_in<'a>(&self, rules: &'a Rules, after: Option<&str>, limit: usize) -> Vec<KeyRef<'a>> {
+    pub(crate) fn keys_in<'a>(&self, rules: &'a Shard, after: Option<&str>, limit: usize) -> Vec<KeyRef<'a>> {
         let mut keys = Vec::new();
         for prefix in self.iter() {
             keys.extend(rules.scan_in_order(prefix, after, limit - keys.len()));
@@ -55,12 +55,12 @@ impl PrefixSet {
     }
 
     /// Returns a shard's recorded runs for the matching keys, one slice per key.
-    pub(crate) fn runs_in<'a>(&'a self, rules: &'a Rules) -> impl Iterator<Item = &'a [Arc<Run>]> {
+    pub(crate) fn runs_in<'a>(&'a self, rules: &'a Shard) -> impl Iterator<Item = &'a [Arc<Run>]> {
         self.iter().flat_map(|prefix| rules.runs_below(prefix))
     }
 
-    /// Returns a shard's [survey](Rules::survey) for each prefix. The surveys share the `keys_max` budget.
-    pub(crate) fn surveys_in(&self, rules: &Rules, limit: usize, keys_max: usize, now: Time) -> Vec<Survey> {
+    /// Returns a shard's [survey](Shard::survey) for each prefix. The surveys share the `keys_max` budget.
+    pub(crate) fn surveys_in(&self, rules: &Shard, limit: usize, keys_max: usize, now: Time) -> Vec<Survey> {
         let mut surveys = Vec::new();
         let mut keys_left = keys_max;
         for prefix in self.iter() {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::command::Refusal;
+use ticketlock_core::command::CommandError;
 use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
 
 use super::reason::ErrorReason;
@@ -15,8 +15,8 @@ use crate::text::quoted_name;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// The lock rules refuse the request.
-    #[error("{}", describe_refusal(*.0))]
-    Refused(Refusal),
+    #[error("{}", describe_command_error(*.0))]
+    Command(CommandError),
     /// The lock rules refuse the change of a pool.
     #[error("{}", describe_pool_refusal(*.0))]
     Pool(PoolRefusal),
@@ -143,7 +143,7 @@ impl ApiError {
 
     pub fn reason(&self) -> ErrorReason {
         match self {
-            Self::Refused(refusal) => describe_refusal(*refusal).reason(),
+            Self::Command(error) => describe_command_error(*error).reason(),
             Self::Pool(PoolRefusal::InUse) => ErrorReason::PoolInUse,
             Self::Pool(_) => ErrorReason::InvalidPool,
             Self::Draining => ErrorReason::Draining,
@@ -172,7 +172,7 @@ impl ApiError {
 
     pub fn metadata(&self) -> Vec<(&'static str, String)> {
         match self {
-            Self::Refused(refusal) => describe_refusal(*refusal).metadata(),
+            Self::Command(error) => describe_command_error(*error).metadata(),
             Self::NotActive { active_address, .. } => vec![("active_server", active_address.to_string())],
             Self::OutcomeUnknown(error) => [error.metadata(), vec![("outcome", "unknown".to_owned())]].concat(),
             Self::LimitReached { reason, limit } => {
@@ -203,20 +203,20 @@ fn describe_standby(active_address: &str, full_reason: Option<&str>) -> String {
 }
 
 /// Returns the reason, message and metadata of a refusal.
-fn describe_refusal(refusal: Refusal) -> ApiError {
-    match refusal {
-        Refusal::LockBySelf { token } => ApiError::new(
+fn describe_command_error(error: CommandError) -> ApiError {
+    match error {
+        CommandError::LockBySelf { token } => ApiError::new(
             ErrorReason::LockBySelf,
             "the owner already holds the key, and same_owner is REFUSE",
         )
         .with("fencing_token", token),
-        Refusal::CapacityMismatch { capacity: 0 } => ApiError::new(
+        CommandError::CapacityMismatch { capacity: 0 } => ApiError::new(
             ErrorReason::InvalidPermits,
             "unknown pool: check the key with `ticketlock pool ls`, or define the pool with `ticketlock pool set`. \
                  For a semaphore without a pool, set a capacity of at least 1",
         )
         .with("field", "capacity"),
-        Refusal::CapacityMismatch { capacity } => ApiError::new(
+        CommandError::CapacityMismatch { capacity } => ApiError::new(
             ErrorReason::CapacityMismatch,
             format!(
                 "capacity: the key has capacity {capacity}, but this request specifies a different capacity or \
@@ -225,29 +225,29 @@ fn describe_refusal(refusal: Refusal) -> ApiError {
             ),
         )
         .with("capacity", capacity),
-        Refusal::ModeMismatch => ApiError::new(
+        CommandError::ModeMismatch => ApiError::new(
             ErrorReason::ModeMismatch,
             "mode: the owner already holds the key with a different mode or number of permits",
         ),
-        Refusal::RequestIdReused => ApiError::new(
+        CommandError::RequestIdReused => ApiError::new(
             ErrorReason::RequestIdReused,
             "request_id: already used for a request with a different mode, permits, capacity or same_owner",
         ),
-        Refusal::RequestIdRequired => ApiError::new(
+        CommandError::RequestIdRequired => ApiError::new(
             ErrorReason::RequestIdRequired,
             "request_id: missing; this owner has multiple claims on the lock, so specify which request to unlock",
         ),
-        Refusal::QueueFull { limit } => ApiError::new(
+        CommandError::QueueFull { limit } => ApiError::new(
             ErrorReason::QueueFull,
             format!("the queue is full: the limit is {limit} waiters per key (--waiters-per-key-max)"),
         )
         .with("limit", limit),
-        Refusal::TooManyClaims { limit } => ApiError::new(
+        CommandError::TooManyClaims { limit } => ApiError::new(
             ErrorReason::TooManyClaims,
             format!("too many reentrant claims: the limit is {limit} per lock (--claims-per-hold-max)"),
         )
         .with("limit", limit),
-        Refusal::TooManyJobIds { pinned, is_key_full } => {
+        CommandError::TooManyJobIds { pinned, is_key_full } => {
             let setting = if is_key_full {
                 "protected-ids-per-key-max"
             } else {
@@ -259,15 +259,15 @@ fn describe_refusal(refusal: Refusal) -> ApiError {
             );
             ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", setting)
         }
-        Refusal::Superseded => ApiError::new(
+        CommandError::Superseded => ApiError::new(
             ErrorReason::Superseded,
             "this stream was superseded by a newer stream for the same request",
         ),
     }
 }
 
-fn describe_pool_refusal(refusal: PoolRefusal) -> String {
-    match refusal {
+fn describe_pool_refusal(error: PoolRefusal) -> String {
+    match error {
         PoolRefusal::InUse => String::from(
             "the pool is in use, so it cannot be removed or converted between named members and a numeric capacity; \
              retry when it has no holders or waiters",

@@ -41,7 +41,7 @@ impl From<ApiError> for Status {
 mod tests {
     use std::collections::BTreeSet;
 
-    use ticketlock_core::command::Refusal;
+    use ticketlock_core::command::CommandError;
     use tonic::{Code, Status};
     use tonic_types::StatusExt;
 
@@ -118,16 +118,16 @@ mod tests {
     #[test]
     fn reasons_of_errors_are_distinct() {
         let refusals = [
-            Refusal::LockBySelf {
+            CommandError::LockBySelf {
                 token: ticketlock_core::types::Token(7),
             },
-            Refusal::CapacityMismatch { capacity: 3 },
-            Refusal::ModeMismatch,
-            Refusal::RequestIdReused,
-            Refusal::RequestIdRequired,
-            Refusal::QueueFull { limit: 1 },
-            Refusal::TooManyClaims { limit: 1 },
-            Refusal::Superseded,
+            CommandError::CapacityMismatch { capacity: 3 },
+            CommandError::ModeMismatch,
+            CommandError::RequestIdReused,
+            CommandError::RequestIdRequired,
+            CommandError::QueueFull { limit: 1 },
+            CommandError::TooManyClaims { limit: 1 },
+            CommandError::Superseded,
         ];
         let failures = [
             ApiError::Draining,
@@ -139,7 +139,7 @@ mod tests {
             ApiError::limit(ErrorReason::Overloaded, 1),
         ];
 
-        let errors = refusals.into_iter().map(ApiError::Refused).chain(failures);
+        let errors = refusals.into_iter().map(ApiError::Command).chain(failures);
         let reasons: Vec<ErrorReason> = errors.map(|error| error.reason()).collect();
         assert_eq!(
             reasons.iter().collect::<BTreeSet<_>>().len(),

@@ -72,7 +72,7 @@ fn numbered_bytes(record: &NumberedRecord) -> usize {
             let revoked = run.revoked.as_deref().map_or(0, notice_bytes);
             spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction + revoked
         }
-        NumberedRecord::Skip(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
+        NumberedRecord::Unrun(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
         NumberedRecord::Freeze(_, freeze) => freeze_bytes(freeze),
         NumberedRecord::Pool(_, pool) => {
             let members = pool.members.len() + pool.removed_while_out.len();

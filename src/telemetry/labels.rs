@@ -169,7 +169,7 @@ pub(super) fn refused_label(refused: &Refused) -> &'static str {
         RefusedReason::NotHeld => "not_held",
         RefusedReason::Disconnected => "disconnected",
         RefusedReason::Revoked => "revoked",
-        RefusedReason::Replaced => "replaced",
+        RefusedReason::Skipped => "replaced",
         RefusedReason::Deadlock => "deadlock",
     }
 }

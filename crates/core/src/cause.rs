@@ -12,7 +12,7 @@ use crate::types::{LockSpec, Token};
 /// Why a request was rejected, when there is more detail than its [`RefusedReason`](crate::types::RefusedReason).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A run with the same `once` ID has already succeeded (R2). The reason is `Replaced`, as the journal stores it.
+    /// A run with the same `once` ID has already succeeded (R2).
     Done(Winner),
     /// A request with a higher `sequence` is waiting, is running or has succeeded (R3), or a more recent `newest`
     /// request is waiting (Q6).
@@ -21,7 +21,7 @@ pub enum Cause {
     Cancelled(Notice),
     /// The key is frozen, and the request was not allowed to wait or its wait timed out (F1).
     Frozen(Arc<Freeze>),
-    /// The job did not run, but no other request superseded it (R6). Occurs only in a [`Skip`](crate::job::Skip).
+    /// The job did not run, but no other request superseded it (R6). Occurs only in a [`UnrunJob`](crate::job::UnrunJob).
     Missed(Miss),
     /// Grants were paused because the store may have lost locks (S2).
     Paused,

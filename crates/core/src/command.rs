@@ -51,9 +51,6 @@ pub enum Command {
         by: Arc<str>,
         /// The operator's reason, which is sent to the holder.
         message: Arc<str>,
-        /// If nonzero, the command does not end the hold, but asks the holder to release the lock within this time. To
-        /// enforce that deadline, the caller sends the command again with zero.
-        within: Duration,
     },
     /// Removes a waiting ticket from the queue. Answered by [`Reply::CancelTicket`].
     CancelTicket {
@@ -171,9 +168,9 @@ pub struct Renew {
 pub enum Reply {
     /// The ticket whose events the stream receives from now on, or `None` if the stream has already received its last
     /// event.
-    Lock(Result<Option<TicketId>, Refusal>),
-    TryLock(Result<TryReply, Refusal>),
-    Unlock(Result<UnlockReply, Refusal>),
+    Lock(Result<Option<TicketId>, CommandError>),
+    TryLock(Result<TryReply, CommandError>),
+    Unlock(Result<UnlockReply, CommandError>),
     /// The remaining lease, or `None` if the lock is not held with this token and owner.
     Renew(Option<Duration>),
     /// One result for each item of the heartbeat, as in [`Reply::Renew`].
@@ -193,7 +190,7 @@ pub enum Reply {
 pub enum TryReply {
     Granted(Granted),
     /// The lock was not granted, and no lock has changed. The reason is `WouldWait`, `NotHeld` if the request has
-    /// already ended, or `Replaced` if its job was skipped (R2, R3).
+    /// already ended, or `Skipped` (R2, R3).
     Refused(Refused),
 }
 
@@ -263,7 +260,7 @@ pub enum ForceReply {
 
 /// Why a command was rejected. A rejected command changes no lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum CommandError {
     /// The owner already holds the key, and the request uses [`SameOwner::Refuse`](crate::types::SameOwner::Refuse).
     LockBySelf {
         /// The token of the existing hold.

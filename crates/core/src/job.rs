@@ -196,7 +196,7 @@ pub struct Correction {
 
 /// The record of a job that did not run: it was either skipped in favor of another request (R4) or missed (R6).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Skip {
+pub struct UnrunJob {
     /// Identifies this record within the shard. Later records have higher numbers.
     pub number: u64,
     /// Zero if the request was rejected immediately, without getting a ticket.
@@ -211,7 +211,7 @@ pub struct Skip {
     pub follows_gap: bool,
 }
 
-impl Skip {
+impl UnrunJob {
     /// Creates a skip with default values for the remaining fields.
     #[must_use]
     pub fn new(spec: Arc<LockSpec>, job: Arc<Job>, cause: Arc<Cause>) -> Self {
@@ -242,7 +242,7 @@ pub struct JobRecord {
     pub highest: Option<Arc<Run>>,
     /// The number of retained successful runs with a `once` ID (R2).
     pub ids: usize,
-    pub latest_skip: Option<Arc<Skip>>,
+    pub latest_skip: Option<Arc<UnrunJob>>,
     /// The number of retained skips.
     pub skips: usize,
     /// Set if the job must succeed regularly. The shard cannot know this, so only the caller sets it.

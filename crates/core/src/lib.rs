@@ -22,11 +22,10 @@
 //!    store.
 //! 2. Keep one [`Step`] to collect the shard's output. Pass it to [`Shard::apply`] for each command, or to an operator
 //!    method such as [`Shard::set_freezes`]. As soon as [`Shard::next_deadline`] is reached, apply
-//!    [`Command::FireTimers`]. Each of these calls appends one step. While [`Shard::has_jobs`] is true, call
-//!    [`Shard::set_unix_seconds`] before each of them.
+//!    [`Command::FireTimers`]. Each of these calls appends one step.
 //! 3. Call [`Step::take_changes`], and commit the changes atomically. A commit may batch several steps, but must
 //!    never split one. You can apply more commands while a commit is in flight.
-//! 4. Call [`Shard::release`] once per committed step. It emits the oldest step's events and starts the
+//! 4. Call [`Shard::release_step`] once per committed step. It emits the oldest step's events and starts the
 //!    leases of its grants.
 //! 5. Send the reply from (2) to the client.
 //!
@@ -34,7 +33,7 @@
 //! a commit fails or its outcome is unknown, drop the shard and start again at (1). Then use [`Command::Reattach`] to
 //! reattach the streams that are still open to their requests.
 //!
-//! The [`shard`] module lists the rules and the files that implement them. [`types`] defines the terminology.
+//! The [`shard`] module gives the reading order and leads to the rules. [`types`] defines the terminology.
 
 #![no_std]
 

@@ -18,12 +18,14 @@ use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, Ticke
 ///
 /// First commit everything that [`take_changes`](Self::take_changes) returns, atomically. Then release the step, and
 /// then send the command's reply.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Step {
     /// The changes to persist before anything else of this step becomes visible (G1).
     pub changes: Vec<Change>,
     /// The `now` of the latest step.
     pub(crate) now: Time,
+    /// Returns the Unix time in seconds. Only jobs need it, so a plain lock does not pay for reading it.
+    pub(crate) wall_clock: fn() -> u64,
     /// The events to send, in this order.
     pub(crate) effects: VecDeque<Effect>,
     /// The leases that start when the step is released, one for each grant that it reports.
@@ -54,6 +56,26 @@ pub(crate) struct StepLength {
 }
 
 impl Step {
+    /// Creates an output without steps. `wall_clock` timestamps the job history, in Unix seconds.
+    #[must_use]
+    pub fn new(wall_clock: fn() -> u64) -> Self {
+        Self {
+            changes: Vec::new(),
+            now: Time::default(),
+            wall_clock,
+            effects: VecDeque::new(),
+            lease_starts: VecDeque::new(),
+            turn_notices: VecDeque::new(),
+            lengths: VecDeque::new(),
+            grant_count: 0,
+            needs_sync: false,
+        }
+    }
+
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        (self.wall_clock)()
+    }
+
     /// Returns true if the store must fsync all changes so far before the latest step is released, even if that step
     /// has no changes of its own. Always false unless
     /// [`Config::unsynced_lease_max`](crate::Config::unsynced_lease_max) is set.

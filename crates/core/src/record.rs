@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::cause::Cause;
 use crate::control::{Freeze, FurtherMembers, MemberRelease, Pool, Promotion};
-use crate::job::{Job, Run, Skip};
+use crate::job::{Job, Run, UnrunJob};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
 /// A change to the records of a shard.
@@ -101,7 +101,7 @@ impl TicketRecord {
 pub enum NumberedRecord {
     Run(Arc<Run>),
     /// A skipped or missed job.
-    Skip(Arc<Skip>),
+    Unrun(Arc<UnrunJob>),
     /// An unlock by token. Its `token` is the record number.
     Unlock(Arc<TokenUnlock>),
     Freeze(u64, Arc<Freeze>),
@@ -116,7 +116,7 @@ impl NumberedRecord {
     pub fn number(&self) -> u64 {
         match self {
             Self::Run(run) => run.number,
-            Self::Skip(skip) => skip.number,
+            Self::Unrun(skip) => skip.number,
             Self::Unlock(unlock) => unlock.token.0,
             Self::Freeze(number, _) | Self::Pool(number, _) | Self::Release(number, _) | Self::Members(number, _) => {
                 *number

@@ -277,7 +277,7 @@ pub enum RefusedReason {
     Revoked,
     /// Another request for the key made this one unnecessary: either a newer request (Q6, R3), or one that has already
     /// completed the same job (R2).
-    Replaced,
+    Skipped,
     /// The wait would cause a deadlock (C3).
     Deadlock,
     /// The request may only attach to an existing ticket, and no such ticket exists.

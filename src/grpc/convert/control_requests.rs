@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ticketlock_core::command::Refusal;
+use ticketlock_core::command::CommandError;
 use ticketlock_core::control::{MEMBERS_MAX, Notice, POOL_CAPACITY, PoolChange, Scope};
 use ticketlock_core::job::Forget;
 use ticketlock_core::types::Mode;
@@ -49,11 +49,11 @@ pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode
 /// Rewords a manual hold's capacity mismatch errors, because its request has a `permits` field but no `capacity`.
 pub(in crate::grpc) fn manual_error(error: ApiError, permits: u32) -> ApiError {
     match error {
-        ApiError::Refused(Refusal::CapacityMismatch { capacity: 0 }) => {
+        ApiError::Command(CommandError::CapacityMismatch { capacity: 0 }) => {
             let problem = "unknown pool; check the key with `ticketlock pool ls`, or omit this field";
             ApiError::field(ErrorReason::InvalidPermits, "permits", problem)
         }
-        ApiError::Refused(Refusal::CapacityMismatch { capacity }) => {
+        ApiError::Command(CommandError::CapacityMismatch { capacity }) => {
             let problem = format!("expected at most {capacity} (the pool's size), got {permits}");
             let failure = ApiError::field(ErrorReason::CapacityMismatch, "permits", problem);
             failure.with("capacity", capacity)

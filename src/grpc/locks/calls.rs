@@ -205,7 +205,7 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
             RefusedReason::WouldWait | RefusedReason::NotHeld => telemetry.count_refusal(mode, refused),
             // Count only requests that never got a ticket. The telemetry observer counts the others when their ticket
             // leaves the queue.
-            RefusedReason::Replaced if ticket == TicketId::default() => telemetry.count_refusal(mode, refused),
+            RefusedReason::Skipped if ticket == TicketId::default() => telemetry.count_refusal(mode, refused),
             _ => {}
         },
         _ => {}

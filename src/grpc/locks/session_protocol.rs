@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ticketlock_core::command::Refusal;
+use ticketlock_core::command::CommandError;
 use ticketlock_core::output::Event;
 use ticketlock_core::session::ClientSession;
 use ticketlock_core::types::{StreamKind, Time};
@@ -389,7 +389,7 @@ impl Protocol {
             } => {
                 calls::count_event(&self.telemetry, *shard, *mode, *ticket, event);
                 if matches!(event, Event::Superseded) {
-                    return self.send_error(id, ApiError::Refused(Refusal::Superseded));
+                    return self.send_error(id, ApiError::Command(CommandError::Superseded));
                 }
                 self.end_measurement(id);
                 self.buffer

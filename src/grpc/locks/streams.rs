@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use futures_util::StreamExt as _;
-use ticketlock_core::command::Refusal;
+use ticketlock_core::command::CommandError;
 use ticketlock_core::output::{Event, Refused};
 use ticketlock_core::types::{Mode, RefusedReason, Time};
 use ticketlock_proto::v1;
@@ -304,7 +304,7 @@ impl LockResponses {
             match event {
                 Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
                 Event::Superseded => {
-                    return Poll::Ready(Some(Err(self.fail(ApiError::Refused(Refusal::Superseded)))));
+                    return Poll::Ready(Some(Err(self.fail(ApiError::Command(CommandError::Superseded)))));
                 }
                 Event::Refused(Refused {
                     reason: RefusedReason::Disconnected,

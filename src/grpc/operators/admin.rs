@@ -175,7 +175,7 @@ async fn force_unlock(
     let by = Arc::clone(&force.by);
     let reason = Arc::clone(&force.reason);
     let reply = if within.is_zero() {
-        service.revoke_hold(key, force.target, by, reason, within).await
+        service.revoke_hold(key, force.target, by, reason).await
     } else {
         service.request_revoke(&key, force.target, by, reason, within).await
     };

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::Skip;
-use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::job::UnrunJob;
+use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::Time;
 
 use super::Search;
@@ -82,16 +82,16 @@ impl Service {
     }
 }
 
-fn history_of(mut skips: Vec<Arc<Skip>>, limit: usize) -> History {
+fn history_of(mut skips: Vec<Arc<UnrunJob>>, limit: usize) -> History {
     skips.truncate(limit);
     History {
-        events: skips.into_iter().map(|skip| Recorded::Skip(skip).into()).collect(),
+        events: skips.into_iter().map(|skip| Recorded::Unrun(skip).into()).collect(),
         ..History::default()
     }
 }
 
 /// Returns a shard's keys that have skips or misses but no runs, each with the Unix time of its latest skip or miss.
-fn find_jobs_without_runs(rules: &Rules, prefixes: &PrefixSet) -> Vec<(Arc<str>, u64)> {
+fn find_jobs_without_runs(rules: &Shard, prefixes: &PrefixSet) -> Vec<(Arc<str>, u64)> {
     let mut latest = BTreeMap::new();
     let skips_and_misses = |prefix| rules.skips_below(prefix).chain(rules.misses_below(prefix));
     for skip in prefixes.iter().flat_map(skips_and_misses) {
@@ -105,7 +105,7 @@ fn find_jobs_without_runs(rules: &Rules, prefixes: &PrefixSet) -> Vec<(Arc<str>,
 
 /// Returns the keys of a shard's running or waiting jobs, each with the time at which its first holder was granted or,
 /// if it has none, its first waiter was queued. May contain duplicates.
-fn find_jobs_in_use(rules: &Rules, prefixes: &PrefixSet, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
+fn find_jobs_in_use(rules: &Shard, prefixes: &PrefixSet, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
     if !rules.has_jobs() {
         return Vec::new();
     }
@@ -140,7 +140,7 @@ fn has_command_metadata(key: KeyRef<'_>) -> bool {
 }
 
 /// Returns one shard's share of the result of [`Service::replaced_jobs`].
-fn find_replaced_jobs(rules: &Rules, prefixes: &PrefixSet, since: u64) -> Vec<Arc<Skip>> {
+fn find_replaced_jobs(rules: &Shard, prefixes: &PrefixSet, since: u64) -> Vec<Arc<UnrunJob>> {
     let mut latest = BTreeMap::new();
     // A key's skips are in chronological order, so the latest one overwrites the others.
     for skip in prefixes.iter().flat_map(|prefix| rules.skips_below(prefix)) {

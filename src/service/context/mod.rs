@@ -14,7 +14,7 @@ use latest_requests::LatestRequests;
 use monitored_jobs::MonitoredJobs;
 use observer::Observer;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::job::{MonitoredJob, Run};
 use ticketlock_core::output::{Availability, KeyView};
 use ticketlock_core::types::Time;
@@ -192,7 +192,7 @@ impl Context {
     /// Reads a key from its shard's state machine, with at most `waiters_limit` waiters.
     pub(in crate::service) fn read_key(
         &self,
-        rules: &Rules,
+        rules: &Shard,
         key: &str,
         waiters_limit: usize,
         caller: Option<&str>,
@@ -206,7 +206,7 @@ impl Context {
 
     /// Returns the state of a monitored job, or `None` if the key is not monitored or its runs are in another
     /// partition.
-    pub(in crate::service) fn monitored_job(&self, rules: &Rules, key: &str) -> Option<MonitoredJob> {
+    pub(in crate::service) fn monitored_job(&self, rules: &Shard, key: &str) -> Option<MonitoredJob> {
         if let Some(partition) = self.store.info().partition() {
             let assignment = &partition.known().assignment;
             if !assignment.owns(partition.name(), key) || assignment.lacks_runs(partition.name(), key) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::job::MonitoredJob;
 
 use crate::config::ServerConfig;
@@ -66,7 +66,7 @@ impl MonitoredJobs {
     }
 
     /// Returns the state of a job, or `None` if it is not monitored. `rules` is the state machine of the key's shard.
-    pub(in crate::service) fn read(&self, key: &str, rules: &Rules, store: &dyn Store) -> Option<MonitoredJob> {
+    pub(in crate::service) fn read(&self, key: &str, rules: &Shard, store: &dyn Store) -> Option<MonitoredJob> {
         let listed = self.update(key, rules)?;
         let failure = rules.failures_of(key).next_back();
 
@@ -86,7 +86,7 @@ impl MonitoredJobs {
     }
 
     /// Refreshes `seen_success` from the key's runs, if it has any. Returns the job, or `None` if it is not monitored.
-    fn update(&self, key: &str, rules: &Rules) -> Option<ListedJob> {
+    fn update(&self, key: &str, rules: &Shard) -> Option<ListedJob> {
         let mut by_key = self.by_key.lock();
         let listed = by_key.get_mut(key)?;
         if !rules.runs_of(key).is_empty() {

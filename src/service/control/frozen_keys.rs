@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::control::Scope;
-use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::TicketId;
 
 use crate::service::Service;
@@ -50,7 +50,7 @@ impl Service {
     }
 }
 
-fn find_keys(rules: &Rules, scope: &Scope) -> FrozenKeys {
+fn find_keys(rules: &Shard, scope: &Scope) -> FrozenKeys {
     // An exact scope needs only one key, because a key sorts before all others that have it as a prefix.
     let keys_max = if scope.is_exact { 1 } else { KEYS_MAX };
     let in_use = rules.scan_in_order(&scope.prefix, None, keys_max);

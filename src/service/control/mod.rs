@@ -18,7 +18,6 @@ use super::Service;
 use super::prefix_set::PrefixSet;
 use super::shard::Priority;
 use crate::status::{ApiError, ErrorReason};
-use crate::system::clock::unix_seconds;
 
 pub(crate) use freezes::{IfLonger, Replacement};
 pub(crate) use frozen_keys::FrozenKeys;
@@ -76,12 +75,9 @@ impl Service {
             if self.lacks_runs(key) {
                 return Err(ApiError::PrefixMoving);
             }
-            let forgotten = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
-                rules.set_unix_seconds(unix_seconds());
-                Forgotten {
-                    corrected: rules.forget(key, what, notice, now, steps),
-                    record: rules.job_record(key),
-                }
+            let forgotten = self.shards.for_key(key).change_and_wait(|rules, now, steps| Forgotten {
+                corrected: rules.forget(key, what, notice, now, steps),
+                record: rules.job_record(key),
             });
             forgotten.await
         };

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use ticketlock_core::Shard;
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::job::Job;
 use ticketlock_core::types::LockSpec;
 
-use super::state::{Rules, Shard, ShardState};
+use super::state::{ShardRunner, ShardState};
 use crate::status::{ApiError, ErrorReason};
 use crate::store::StoreLoad;
 use crate::store::journal::Partition;
-use crate::system::clock::unix_seconds;
 
 /// Bound: additional uncommitted steps allowed for calls with [`Priority::High`].
 const RESERVED_STEPS: usize = 100_000;
@@ -26,7 +26,7 @@ pub(in crate::service) enum Priority {
     High,
 }
 
-impl Shard {
+impl ShardRunner {
     /// Rejects a call if the shard is not open or has too many uncommitted steps.
     ///
     /// Bound: uncommitted steps. Disconnects (`Command::Detach`), heartbeats and timers are exempt.
@@ -63,10 +63,6 @@ impl Shard {
             Some(counter) => Arc::strong_count(counter).saturating_sub(2),
             None => 0,
         };
-        if job.is_some() {
-            // Update the wall-clock time even if the shard has no other jobs, because a skip record needs a timestamp.
-            open.rules.set_unix_seconds(unix_seconds());
-        }
 
         let spec = &*request.spec;
         let partition = store.info().partition();
@@ -105,7 +101,7 @@ impl Shard {
 /// Returns true if this partition may accept a new request for the key. Also advances the shard's token counter past
 /// the tokens of the key's previous partitions (P2 to P5). During a move, a holder may still re-enter its lock, because
 /// otherwise it could not finish.
-fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules: &mut Rules) -> bool {
+fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules: &mut Shard) -> bool {
     let assignment = &partition.known().assignment;
     rules.continue_after(assignment.last_token);
     if job.is_some_and(Job::has_conditions) && assignment.lacks_runs(partition.name(), &spec.key) {

@@ -11,12 +11,12 @@ use std::time::Duration;
 use ticketlock_core::types::Time;
 
 use super::commit_queue::{CommitContent, highest_mark};
-use super::state::{CommitResult, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
+use super::state::{CommitResult, ShardFailure, ShardPhase, ShardRunner, ShardState, panic_message};
 use crate::status::ApiError;
 use crate::store::{Commit, CommitCallback, StoreError, WakeFn};
 use crate::sync::MutexGuard;
 
-impl Shard {
+impl ShardRunner {
     /// Commits and releases queued steps until the queue is empty or blocked on the store.
     pub(super) fn advance(self: &Arc<Self>, mut state: MutexGuard<'_, ShardState>) {
         while self.advance_once(&mut state) {}

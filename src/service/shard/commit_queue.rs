@@ -13,6 +13,7 @@ use super::watcher::HistoryPosition;
 use crate::status::ApiError;
 use crate::store::{CommitLimits, change_bytes};
 use crate::system::clock::Clock;
+use crate::system::clock::unix_seconds;
 
 /// A reply that is delivered after its commit, with the shard's history position at that point.
 pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ApiError>;
@@ -65,7 +66,6 @@ pub(super) struct QueuedStep {
 }
 
 /// The steps that have not been released yet, oldest first.
-#[derive(Default)]
 pub(super) struct CommitQueue {
     pub(super) steps: VecDeque<QueuedStep>,
     /// The events of all queued steps, and the changes that have not been submitted to the store yet.
@@ -94,6 +94,16 @@ pub(super) struct InFlightCommit {
 }
 
 impl CommitQueue {
+    pub(super) fn new() -> Self {
+        Self {
+            steps: VecDeque::new(),
+            output: Step::new(unix_seconds),
+            waiting_syncs: 0,
+            commits: VecDeque::new(),
+            in_progress: CommitSize::default(),
+        }
+    }
+
     pub(super) fn is_committing(&self) -> bool {
         !self.commits.is_empty()
     }

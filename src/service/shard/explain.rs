@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::output::KeyView;
 use ticketlock_core::types::{TicketId, Time};
 
@@ -145,7 +145,7 @@ pub(in crate::service) fn oldest_deadlock(shards: &Shards, now: Time) -> Duratio
 }
 
 /// Returns the keys of one shard that can be part of a deadlock.
-fn blocked_keys(shards: &Shards, rules: &Rules, now: Time) -> Vec<KeyTickets> {
+fn blocked_keys(shards: &Shards, rules: &Shard, now: Time) -> Vec<KeyTickets> {
     let mut keys = Vec::new();
     for key in rules.scan_contended().take(DEADLOCK_KEYS_MAX / shards.iter().len()) {
         let tickets = KeyTickets::read(&shards.context.config, key, DEADLOCK_TICKETS_MAX, |waiter| {

@@ -8,11 +8,11 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
+use ticketlock_core::Shard;
 use ticketlock_core::output::KeyView;
 
 use super::reads::Reads;
-use super::state::Rules;
-use super::{Shard, Shards};
+use super::{ShardRunner, Shards};
 use crate::status::ApiError;
 
 /// The minimum number of keys to read from a shard at a time.
@@ -142,7 +142,7 @@ pub(in crate::service) async fn most_contended(
 /// done. Other clients can use the shard between steps.
 pub(in crate::service) async fn scan(
     shards: &Shards,
-    mut read: impl FnMut(&Rules, usize) -> ScanStep,
+    mut read: impl FnMut(&Shard, usize) -> ScanStep,
 ) -> Result<(), ApiError> {
     let mut reads = Reads::default();
     for shard in shards.iter() {
@@ -167,7 +167,7 @@ pub(in crate::service) fn count_of(views: &[KeyView]) -> usize {
 /// Reads the next few keys of a shard.
 async fn fetch(
     reads: &mut Reads,
-    shard: &Arc<Shard>,
+    shard: &Arc<ShardRunner>,
     query: &ListQuery<'_>,
     after: Option<&str>,
     chunk: usize,

@@ -1,14 +1,14 @@
 //! Drives one shard: applies commands to the core state machine, commits the changes, then sends events and replies.
 //!
 //! Every command takes the same path. It is applied under the shard's mutex, which queues a *step*: the resulting
-//! changes, events and reply. [`Shard::advance`] submits the queued changes to the store. Once they are committed, it
+//! changes, events and reply. [`ShardRunner::advance`] submits the queued changes to the store. Once they are committed, it
 //! *releases* the steps, which means sending their events and replies.
 //!
 //! Order: a step is released only after its changes and those of all earlier steps are committed. A read is a step
 //! without changes, so it never returns uncommitted state. Only a renewal that depends on no pending step can be
 //! answered earlier (see `renewals`).
 //!
-//! Start reading at [`Shard::call`].
+//! Start reading at [`ShardRunner::call`].
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -43,6 +43,7 @@ mod watcher_index;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use ticketlock_core::Shard;
 use ticketlock_core::command::{Command, LockRequest, Reply};
 use ticketlock_core::output::{PendingRevoke, Step};
 use ticketlock_core::shard::Totals;
@@ -52,9 +53,8 @@ use ticketlock_core::types::{DetachCause, StreamId, Time};
 use crate::service::context::Context;
 use crate::status::ApiError;
 use crate::sync::oneshot;
-use crate::system::clock::unix_seconds;
 use commit_queue::{CommittedReply, QueuedStep};
-use state::{OpenShard, Rules, ShardFailure, ShardPhase, ShardState, panic_message};
+use state::{OpenShard, ShardFailure, ShardPhase, ShardState, panic_message};
 use subscriber::Subscriber;
 
 pub(super) use admission::Priority;
@@ -64,7 +64,7 @@ pub use event_queue::{HeartbeatResult, StreamItem};
 pub(crate) use explain::WaitChain;
 pub(in crate::service) use explain::{deadlocks, explain, oldest_deadlock};
 pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
-pub(super) use state::Shard;
+pub(super) use state::ShardRunner;
 pub(super) use subscriber::is_last;
 pub(crate) use wait_graph::Cycle;
 pub(super) use watcher::{SNAPSHOT_PAGE_KEYS, Watcher, WatcherPoll};
@@ -83,13 +83,13 @@ pub(super) struct LockAddress {
 
 pub(super) struct Shards {
     pub(super) context: Arc<Context>,
-    all: Vec<Arc<Shard>>,
+    all: Vec<Arc<ShardRunner>>,
 }
 
 impl Shards {
     pub(super) fn new(context: Arc<Context>) -> Self {
         let results = Arc::default();
-        let shard = |number| Arc::new(Shard::new(number, Arc::clone(&context), Arc::clone(&results)));
+        let shard = |number| Arc::new(ShardRunner::new(number, Arc::clone(&context), Arc::clone(&results)));
         let all = (0..context.config.shards.get()).map(shard).collect();
         Self { context, all }
     }
@@ -98,11 +98,11 @@ impl Shards {
         self.context.config.shards
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Shard>> {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<ShardRunner>> {
         self.all.iter()
     }
 
-    pub(super) fn get(&self, number: u32) -> &Arc<Shard> {
+    pub(super) fn get(&self, number: u32) -> &Arc<ShardRunner> {
         let index = usize::try_from(number).unwrap_or(usize::MAX);
         match self.all.get(index) {
             Some(shard) => shard,
@@ -110,12 +110,12 @@ impl Shards {
         }
     }
 
-    pub(super) fn for_key(&self, key: &str) -> &Arc<Shard> {
+    pub(super) fn for_key(&self, key: &str) -> &Arc<ShardRunner> {
         self.get(self.count().shard_of(key))
     }
 }
 
-impl Shard {
+impl ShardRunner {
     /// Executes a client command and calls `reply` exactly once, after the commit or with an error. `reply` runs with
     /// the shard's mutex held, so it must not call back into the shard.
     pub(super) fn call(
@@ -152,11 +152,11 @@ impl Shard {
     /// committed.
     pub(super) async fn change_and_wait<T>(
         self: &Arc<Self>,
-        change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
+        change: impl FnOnce(&mut Shard, Time, &mut Step) -> T,
     ) -> Result<T, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;
-        let run = |rules: &mut Rules, now, steps: &mut Step| {
+        let run = |rules: &mut Shard, now, steps: &mut Step| {
             value = Some(change(rules, now, steps));
             Reply::Done
         };
@@ -187,7 +187,7 @@ impl Shard {
 
         let detects_deadlock = request.detect_deadlock;
         let mut is_new_grant = false;
-        let lock = |rules: &mut Rules, now, steps: &mut Step| {
+        let lock = |rules: &mut Shard, now, steps: &mut Step| {
             let last_number = rules.last_number();
             let reply = rules.apply(Command::Lock(request), now, steps);
             let is_new = matches!(&reply, Reply::Lock(Ok(Some(ticket))) if ticket.0 > last_number);
@@ -256,7 +256,7 @@ impl Shard {
     pub(super) fn read_for_client<T: Send + 'static>(
         self: &Arc<Self>,
         priority: Priority,
-        read: impl FnOnce(&Rules, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
         reply: impl FnOnce(Result<T, ApiError>) + Send + 'static,
     ) {
         let accepted = self.admit(&mut self.state.lock(), priority);
@@ -270,7 +270,7 @@ impl Shard {
     pub(super) async fn read_and_wait<T: Send + 'static>(
         self: &Arc<Self>,
         priority: Priority,
-        read: impl FnOnce(&Rules, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Result<T, ApiError> {
         let (sender, value) = oneshot::channel();
         self.read_for_client(priority, read, |result| drop(sender.send(result)));
@@ -281,7 +281,7 @@ impl Shard {
     /// `reply` has the same restrictions as in [`call`](Self::call).
     pub(super) fn read<T: Send + 'static>(
         self: &Arc<Self>,
-        read: impl FnOnce(&Rules, Time) -> T,
+        read: impl FnOnce(&Shard, Time) -> T,
         reply: impl FnOnce(CommittedReply<T>) + Send + 'static,
     ) {
         let mut state = self.state.lock();
@@ -319,7 +319,7 @@ impl Shard {
     fn add_step<'a>(
         self: &Arc<Self>,
         state: &'a mut ShardState,
-        run: impl FnOnce(&mut Rules, Time, &mut Step) -> Reply,
+        run: impl FnOnce(&mut Shard, Time, &mut Step) -> Reply,
         then: AfterCommit,
     ) -> Option<&'a Reply> {
         let OpenShard { rules, queue, .. } = match state.open() {
@@ -334,9 +334,6 @@ impl Shard {
         // next.
         let now = self.context.clock.now();
         let changes_before = queue.output.changes.len();
-        if rules.has_jobs() {
-            rules.set_unix_seconds(unix_seconds());
-        }
 
         match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
             Ok(reply) => {
@@ -421,13 +418,13 @@ impl Shard {
 
     /// Runs `read` on the current state without waiting for a commit. The result may be uncommitted, so it must not be
     /// sent to a client.
-    pub(in crate::service) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ApiError> {
+    pub(in crate::service) fn peek<T>(&self, read: impl FnOnce(&Shard) -> T) -> Result<T, ApiError> {
         Ok(read(&self.state.lock().open()?.rules))
     }
 
     /// Returns the number of keys, holders and waiters, including uncommitted changes.
     pub(super) fn totals(&self) -> Totals {
-        self.peek(Rules::totals).unwrap_or_default()
+        self.peek(Shard::totals).unwrap_or_default()
     }
 
     /// Appends the revokes whose deadline has passed to `due`, including uncommitted ones. Returns the earliest

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use ticketlock_core::Shard;
 use ticketlock_core::types::Time;
 
-use super::state::{Rules, Shard};
+use super::state::ShardRunner;
 use crate::status::ApiError;
 use crate::sync::oneshot;
 
@@ -22,8 +23,8 @@ impl Reads {
     /// Runs `read` on a shard and returns its result immediately, even though the state may not be committed yet.
     pub(super) async fn read<T>(
         &mut self,
-        shard: &Arc<Shard>,
-        read: impl FnOnce(&Rules, Time) -> T,
+        shard: &Arc<ShardRunner>,
+        read: impl FnOnce(&Shard, Time) -> T,
     ) -> Result<T, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;

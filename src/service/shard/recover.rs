@@ -8,13 +8,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::Shard;
 use ticketlock_core::command::Reply;
 use ticketlock_core::recovery::{GrantPause, Loss};
 use ticketlock_core::types::{LockSpec, StreamId, Time, Token};
 use ticketlock_core::{Config, Recovery};
 
 use super::commit_queue::{AfterCommit, CommitQueue};
-use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
+use super::state::{HighestSeen, OpenShard, ShardFailure, ShardPhase, ShardRunner, ShardState, panic_message};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use crate::status::ApiError;
@@ -27,7 +28,7 @@ const MARK_JUMP: u64 = 1 << 20;
 /// full disk has free space again.
 const START_ATTEMPTS: usize = 3;
 
-impl Shard {
+impl ShardRunner {
     /// Acquires and opens the shard when the server starts.
     pub(in crate::service) async fn open_at_start(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut result = self.acquire_and_open().await;
@@ -115,7 +116,7 @@ impl Shard {
             on_conflict: log_conflicting_holder,
             pause: self.grant_pause(),
         };
-        let recovered = catch_unwind(AssertUnwindSafe(|| Rules::recover(config, acquired.records, recovery)));
+        let recovered = catch_unwind(AssertUnwindSafe(|| Shard::recover(config, acquired.records, recovery)));
         let rules = recovered.map_err(|panic| {
             let message = panic_message(&*panic);
             self.context.observer.panicked(self.number, &message);
@@ -148,7 +149,7 @@ impl Shard {
                 epoch: acquired.epoch,
                 revision: 0,
             },
-            queue: CommitQueue::default(),
+            queue: CommitQueue::new(),
             timer_deadline: Time::NEVER,
         }));
         self.reattach_streams(&mut state);

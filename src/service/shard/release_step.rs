@@ -10,10 +10,10 @@ use ticketlock_core::types::RefusedReason;
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
 use super::event_queue::StreamItem;
-use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
+use super::state::{OpenShard, ShardFailure, ShardPhase, ShardRunner, ShardState, panic_message};
 use crate::status::ApiError;
 
-impl Shard {
+impl ShardRunner {
     /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the
     /// queue.
     pub(super) fn release_steps(self: &Arc<Self>, state: &mut ShardState, count: usize) {
@@ -76,7 +76,7 @@ impl Shard {
                 }
             };
 
-            let release = || rules.release(&mut queue.output, || self.context.clock.now(), send);
+            let release = || rules.release_step(&mut queue.output, || self.context.clock.now(), send);
             // A read has no step in the state machine, so it has no events to send.
             if reply.is_some()
                 && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
@@ -88,7 +88,7 @@ impl Shard {
             match (then, reply) {
                 (AfterCommit::Reply(send_reply), reply) => send_reply(Ok((reply.unwrap_or_default(), *position))),
                 (then, Some(Reply::Lock(Err(refusal)) | Reply::Unlock(Err(refusal)))) => {
-                    then.fail(ApiError::Refused(refusal))
+                    then.fail(ApiError::Command(refusal))
                 }
                 (AfterCommit::ReportUnlock(client, call), Some(Reply::Unlock(Ok(reply)))) => {
                     client.push_reply(call, StreamItem::Unlock(Ok(reply)))
@@ -103,7 +103,7 @@ impl Shard {
 
         // Free the memory left over from a burst.
         if queue.steps.is_empty() && queue.steps.capacity() > 64 {
-            *queue = CommitQueue::default();
+            *queue = CommitQueue::new();
         }
     }
 

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ticketlock_core::Shard;
 use ticketlock_core::command::{Command, Renew, Reply};
 use ticketlock_core::output::Step;
 use ticketlock_core::types::{StreamId, Time};
@@ -12,7 +13,7 @@ use ticketlock_core::types::{StreamId, Time};
 use super::admission::Priority;
 use super::commit_queue::{AfterCommit, CommittedReply};
 use super::event_queue::PendingHeartbeat;
-use super::state::{OpenShard, Rules, Shard, ShardFailure, ShardState, panic_message};
+use super::state::{OpenShard, ShardFailure, ShardRunner, ShardState, panic_message};
 use crate::status::ApiError;
 use crate::sync::Mutex;
 
@@ -20,7 +21,7 @@ use crate::sync::Mutex;
 /// response, so these renewals delay it for all of the session's other locks too.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(100);
 
-impl Shard {
+impl ShardRunner {
     /// Renews a lease. `reply` is called as in [`call`](Self::call), but possibly before earlier steps are released.
     pub(in crate::service) fn renew(
         self: &Arc<Self>,
@@ -138,7 +139,7 @@ impl Shard {
     fn without_step(
         self: &Arc<Self>,
         state: &mut ShardState,
-        renew: impl FnOnce(&mut Rules, &Step) -> Option<Duration>,
+        renew: impl FnOnce(&mut Shard, &Step) -> Option<Duration>,
     ) -> Option<Duration> {
         let OpenShard { rules, queue, .. } = state.open().ok()?;
         match catch_unwind(AssertUnwindSafe(|| renew(rules, &queue.output))) {

@@ -1,9 +1,10 @@
-//! A shard's data structures. The methods of [`Shard`] are in the other files of this directory.
+//! A shard's data structures. The methods of [`ShardRunner`] are in the other files of this directory.
 
 use std::any::Any;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use ticketlock_core::Shard;
 use ticketlock_core::types::{StreamId, Time};
 
 use super::commit_queue::CommitQueue;
@@ -15,20 +16,18 @@ use crate::status::ApiError;
 use crate::store::StoreError;
 use crate::sync::{Mutex, Notify};
 
-/// The locking state machine for one shard, from `ticketlock-core`. [`Shard`] adds storage, timers and streams.
-pub(super) type Rules = ticketlock_core::Shard;
-
 /// Commit results that the store has reported but the shards have not handled yet.
 pub(super) type CommitResults = Mutex<Vec<CommitResult>>;
 
 pub(super) struct CommitResult {
-    pub(super) shard: Weak<Shard>,
+    pub(super) shard: Weak<ShardRunner>,
     /// The commit's sequence number within its shard.
     pub(super) number: u64,
     pub(super) result: Result<(), StoreError>,
 }
 
-pub(in crate::service) struct Shard {
+/// Runs one [`Shard`] of `ticketlock-core`, and adds storage, timers and streams to it.
+pub(in crate::service) struct ShardRunner {
     pub(in crate::service) number: u32,
     pub(super) context: Arc<Context>,
     /// Shared by all shards.
@@ -76,7 +75,7 @@ pub(super) enum ShardPhase {
 }
 
 pub(super) struct OpenShard {
-    pub(super) rules: Rules,
+    pub(super) rules: Shard,
     pub(super) position: HistoryPosition,
     pub(super) queue: CommitQueue,
     /// The deadline that the timer task is sleeping until.
@@ -105,7 +104,7 @@ impl ShardPhase {
     }
 }
 
-impl Shard {
+impl ShardRunner {
     pub(super) fn new(number: u32, context: Arc<Context>, commit_results: Arc<CommitResults>) -> Self {
         let state = ShardState {
             phase: ShardPhase::Recovering {

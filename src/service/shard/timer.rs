@@ -8,14 +8,14 @@ use ticketlock_core::command::Command;
 use ticketlock_core::types::Time;
 
 use super::commit_queue::AfterCommit;
-use super::state::{Shard, ShardPhase, ShardState};
+use super::state::{ShardPhase, ShardRunner, ShardState};
 
 /// How long the timer waits after a server stall (T1), so that renewals that arrived during the stall are applied
 /// before leases expire.
 const DELAY_AFTER_STALL: Duration = Duration::from_millis(50);
 
 enum TimerAction {
-    /// Call [`Shard::expire_due`] again, because more timers may be due.
+    /// Call [`ShardRunner::expire_due`] again, because more timers may be due.
     Continue,
     /// Sleep until this time, or until the timer is woken.
     Sleep(Time),
@@ -24,7 +24,7 @@ enum TimerAction {
     End,
 }
 
-impl Shard {
+impl ShardRunner {
     /// Runs the timer until the shard is closed.
     pub(in crate::service) async fn run_timer(self: Arc<Self>) {
         let mut has_delayed = false;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::options::EnclosingLocks;
-use ticketlock_core::shard::scan::{KeyRef, TicketRef};
+use ticketlock_core::shard::reads::scan::{KeyRef, TicketRef};
 use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
 
 use crate::config::ServerConfig;

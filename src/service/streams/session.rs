@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use ticketlock_core::Shard as Rules;
+use ticketlock_core::Shard;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
 use ticketlock_core::output::Event;
 use ticketlock_core::types::{Stream, StreamId, StreamKind};
@@ -282,7 +282,7 @@ impl Session {
     pub fn get(&self, call: u64, key: &str, waiters_limit: usize, owner: &str) {
         let queue = Arc::clone(&self.queue);
         let context = &self.sessions.shards.context;
-        let read = |rules: &Rules, now| {
+        let read = |rules: &Shard, now| {
             let view = context.read_key(rules, key, waiters_limit, Some(owner), now);
             let tickets = view.holders.len() + view.waiters.len();
             Box::new((view, self.queue.reserve(1 + tickets)))

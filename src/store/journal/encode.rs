@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
-use ticketlock_core::job::{Correction, Job, Run, Skip};
+use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
     TicketEnd, TicketRecord, TokenUnlock,
@@ -108,7 +108,7 @@ fn write_no_op(fields: &mut Fields) -> &mut Fields {
 fn write_numbered<'a>(fields: &'a mut Fields, record: &NumberedRecord) -> &'a mut Fields {
     match record {
         NumberedRecord::Run(run) => write_no_op(fields).message(15, |it| write_run(it, run)),
-        NumberedRecord::Skip(skip) => write_no_op(fields).message(20, |it| write_skip(it, skip)),
+        NumberedRecord::Unrun(skip) => write_no_op(fields).message(20, |it| write_skip(it, skip)),
         NumberedRecord::Unlock(unlock) => write_no_op(fields).message(22, |it| write_unlock(it, unlock)),
         NumberedRecord::Release(number, release) => write_no_op(fields).message(17, |it| {
             it.number(1, *number).text(2, &release.key).number(3, release.slot)
@@ -315,7 +315,7 @@ fn write_correction<'a>(fields: &'a mut Fields, tag: u64, correction: Option<&Co
     })
 }
 
-fn write_skip<'a>(fields: &'a mut Fields, skip: &Skip) -> &'a mut Fields {
+fn write_skip<'a>(fields: &'a mut Fields, skip: &UnrunJob) -> &'a mut Fields {
     fields.number(1, skip.number).number(2, skip.ticket.0);
     fields.message(3, |it| write_spec(it, &skip.spec));
     fields.message(4, |it| write_job(it, &skip.job));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner, WinnerState};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, Skip};
+use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
     OutcomeRecord, Revoke, TicketEnd, TicketRecord, TokenUnlock,
@@ -297,7 +297,7 @@ fn reasons() {
         ("not-held", EndReason::Refused(RefusedReason::NotHeld)),
         ("disconnected", EndReason::Refused(RefusedReason::Disconnected)),
         ("revoked", EndReason::Refused(RefusedReason::Revoked)),
-        ("replaced", EndReason::Refused(RefusedReason::Replaced)),
+        ("replaced", EndReason::Refused(RefusedReason::Skipped)),
         ("deadlock", EndReason::Refused(RefusedReason::Deadlock)),
     ] {
         check(&format!("end-{name}"), Change::PutEnd(end_record(reason.clone())));
@@ -320,19 +320,11 @@ fn causes() {
     for (name, reason, cause) in [
         (
             "done",
-            RefusedReason::Replaced,
+            RefusedReason::Skipped,
             Cause::Done(winner(WinnerState::Succeeded)),
         ),
-        (
-            "waiting-winner",
-            RefusedReason::Replaced,
-            replaced(WinnerState::Waiting),
-        ),
-        (
-            "running-winner",
-            RefusedReason::Replaced,
-            replaced(WinnerState::Running),
-        ),
+        ("waiting-winner", RefusedReason::Skipped, replaced(WinnerState::Waiting)),
+        ("running-winner", RefusedReason::Skipped, replaced(WinnerState::Running)),
         ("cancelled", RefusedReason::Revoked, Cause::Cancelled(notice())),
         ("frozen", RefusedReason::WaitTimeout, Cause::Frozen(freeze())),
         ("missed", RefusedReason::WaitTimeout, Cause::Missed(miss)),
@@ -350,13 +342,13 @@ fn causes() {
         };
         check(&format!("delete-ticket-with-cause-{name}"), deletion);
 
-        let mut skip = Skip::new(Arc::new(plain_spec()), job(), cause);
+        let mut skip = UnrunJob::new(Arc::new(plain_spec()), job(), cause);
         skip.number = 16;
         skip.ticket = TicketId(11);
         skip.waited = seconds(3);
         skip.unix_seconds = UNIX_SECONDS;
         skip.follows_gap = true;
-        check_record(&format!("skip-{name}"), NumberedRecord::Skip(Arc::new(skip)));
+        check_record(&format!("skip-{name}"), NumberedRecord::Unrun(Arc::new(skip)));
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) static REASONS: [(u32, EndReason); 12] = [
     (14, EndReason::Refused(RefusedReason::NotHeld)),
     (15, EndReason::Refused(RefusedReason::Disconnected)),
     (16, EndReason::Refused(RefusedReason::Revoked)),
-    (17, EndReason::Refused(RefusedReason::Replaced)),
+    (17, EndReason::Refused(RefusedReason::Skipped)),
     (18, EndReason::Refused(RefusedReason::Deadlock)),
 ];
 pub(super) const SAME_OWNERS: [(u32, SameOwner); 3] =

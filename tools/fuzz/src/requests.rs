@@ -68,9 +68,9 @@ impl RequestHandler {
     }
 
     fn apply(&mut self, command: Command) {
-        let mut step = Step::default();
+        let mut step = Step::new(|| 0);
         self.shard.apply(command, NOW, &mut step);
-        self.shard.release(&mut step, || NOW, |_| {});
+        self.shard.release_step(&mut step, || NOW, |_| {});
         self.shard.check_invariants();
     }
 
@@ -214,7 +214,6 @@ impl RequestHandler {
             token: force.target,
             by: force.by,
             message: force.reason,
-            within: Duration::ZERO,
         });
     }
 

@@ -4,8 +4,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::shard::Shard;
-use crate::shard::state::timer_heap::Timer;
-use crate::shard::state::{Key, Occupancy};
+use crate::shard::lock::indexes::occupancy::Occupancy;
+use crate::shard::lock::indexes::timer_heap::Timer;
+use crate::shard::lock::state::Key;
 use crate::types::{Mode, Token};
 
 impl Shard {
@@ -19,7 +20,7 @@ impl Shard {
             "internal error: the shard has an unfinished state change"
         );
         assert!(
-            self.counter <= self.mark,
+            self.counter.last <= self.counter.mark,
             "internal error: a ticket or token number exceeds the reserved range"
         );
 

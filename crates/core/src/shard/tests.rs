@@ -45,10 +45,10 @@ fn grants(step: &Step) -> Vec<(u64, Token)> {
 
 /// Applies a command and commits its changes immediately.
 fn apply(shard: &mut Shard, command: Command, now: Time) -> (Reply, Vec<(u64, Token)>) {
-    let mut step = Step::default();
+    let mut step = Step::new(|| 0);
     let reply = shard.apply(command, now, &mut step);
     let granted = grants(&step);
-    shard.release(&mut step, || now, |_| {});
+    shard.release_step(&mut step, || now, |_| {});
     shard.check_invariants();
     (reply, granted)
 }
@@ -75,11 +75,11 @@ fn a_resent_grant_survives_a_slow_commit() {
 
     let mut retry = request("y", 3, StreamKind::Session);
     retry.attach_number = 1;
-    let mut steps = Step::default();
+    let mut steps = Step::new(|| 0);
     shard.apply(Command::Lock(retry), at(1_000), &mut steps);
     shard.apply(Command::FireTimers, at(1_500), &mut steps);
-    shard.release(&mut steps, || at(1_800), |_| {});
-    shard.release(&mut steps, || at(1_800), |_| {});
+    shard.release_step(&mut steps, || at(1_800), |_| {});
+    shard.release_step(&mut steps, || at(1_800), |_| {});
 
     apply(&mut shard, Command::FireTimers, at(2_700));
     let (reply, _) = apply(&mut shard, unlock("y", token), at(2_750));
@@ -93,11 +93,11 @@ fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
     let at = |seconds: u64| Time(seconds * 1_000_000_000);
     let mut request = request("x", 1, StreamKind::Plain);
     Arc::make_mut(&mut request.spec).max_hold = Some(Duration::from_secs(10));
-    let mut step = Step::default();
+    let mut step = Step::new(|| 0);
     shard.apply(Command::Lock(request), at(1), &mut step);
 
     let mut received = None;
-    shard.release(
+    shard.release_step(
         &mut step,
         || at(5),
         |effect| {
@@ -132,10 +132,10 @@ fn a_step_is_small_however_much_expires() {
 
     let now = Time(1_500_000_000);
     while shard.next_deadline().is_some_and(|deadline| deadline <= now) {
-        let mut step = Step::default();
+        let mut step = Step::new(|| 0);
         shard.apply(Command::FireTimers, now, &mut step);
         assert!(step.changes.len() < 2_500, "{} changes", step.changes.len());
-        shard.release(&mut step, || now, |_| {});
+        shard.release_step(&mut step, || now, |_| {});
     }
     assert_eq!(shard.totals().holders, 0);
 }
@@ -173,10 +173,10 @@ fn a_view_of_many_holders_is_small() {
         let mut request = request(&alloc::format!("owner {number}"), number, StreamKind::Plain);
         Arc::make_mut(&mut request.spec).mode = Mode::Shared;
         Arc::make_mut(&mut request.spec).request_id = None;
-        let mut step = Step::default();
+        let mut step = Step::new(|| 0);
         shard.apply(Command::Lock(request), Time::default(), &mut step);
         tokens.extend(grants(&step).into_iter().map(|(_, token)| token));
-        shard.release(&mut step, Time::default, |_| {});
+        shard.release_step(&mut step, Time::default, |_| {});
     }
 
     let view = shard.get("a", 10, Some("owner 2999"), Time::default());

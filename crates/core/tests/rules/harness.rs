@@ -114,18 +114,13 @@ impl ShardHarness {
 
     /// Lets `change` add a step, and commits and releases it.
     pub fn change<T>(&mut self, change: impl FnOnce(&mut Shard, Time, &mut Step) -> T) -> (T, Vec<SentEvent>) {
-        let mut step = Step::default();
-        self.tell_wall_clock();
+        let mut step = step_at(self.unix_time().as_secs());
         let result = change(&mut self.shard, self.now, &mut step);
         (result, self.commit_and_release(step))
     }
 
     pub fn unix_time(&self) -> Duration {
         self.wall_clock + self.now.since(START)
-    }
-
-    fn tell_wall_clock(&mut self) {
-        self.shard.set_unix_seconds(self.unix_time().as_secs());
     }
 
     /// Returns what the shard says about a request for this key.
@@ -168,8 +163,7 @@ impl ShardHarness {
             }
             _ => (Arc::from(""), Arc::from(""), None),
         };
-        let mut step = Step::default();
-        self.tell_wall_clock();
+        let mut step = step_at(self.unix_time().as_secs());
         let reply = self.shard.apply(command, self.now, &mut step);
         if let (Reply::Lock(Ok(Some(ticket))), Some(stream)) = (&reply, stream) {
             self.streams.insert(stream.id.0, (key.clone(), *ticket));
@@ -335,7 +329,7 @@ impl ShardHarness {
             }
             effects.push(effect);
         };
-        self.shard.release(&mut step, || self.now, send);
+        self.shard.release_step(&mut step, || self.now, send);
         if let Some(reports) = &mut self.reports {
             report.add_state(&self.shard, &self.records);
             reports.push(report);
@@ -403,8 +397,8 @@ impl ShardHarness {
             NumberedRecord::Freeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
             NumberedRecord::Pool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             NumberedRecord::Release(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
-            NumberedRecord::Skip(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
-            NumberedRecord::Skip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
+            NumberedRecord::Unrun(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
+            NumberedRecord::Unrun(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
             NumberedRecord::Members(_, members) => self.has_hold_or_delay(members.token),
             NumberedRecord::Unlock(_) => true,
         };
@@ -488,4 +482,11 @@ pub fn request(spec: LockSpec) -> LockRequest {
 /// Returns a request id that consists of 16 equal bytes.
 pub fn request_id(number: u8) -> RequestId {
     RequestId([number; 16])
+}
+
+/// Returns an empty step whose wall clock shows this Unix time.
+pub fn step_at(unix_seconds: u64) -> Step {
+    thread_local!(static WALL_CLOCK: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+    WALL_CLOCK.set(unix_seconds);
+    Step::new(|| WALL_CLOCK.get())
 }

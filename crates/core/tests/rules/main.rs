@@ -1,5 +1,22 @@
 //! Tests of the locking rules: scripts with examples for each rule, and random operations that are compared with a
 //! simple model.
+//!
+//! Most rules have an example script named after them in `scripts`, such as
+//! `q1_queue_order.txt`. The others have Rust tests:
+//!
+//! | Rules | File |
+//! |---|---|
+//! | G7, C4 | `token_unlocks.rs` |
+//! | G8, T10 | `stored_leases.rs` |
+//! | G9 | `sessions.rs`, `turn_notices.rs`, `session_invariants/` |
+//! | G10 | `additional_permits.rs`, `session_invariants/` |
+//! | T2 | `promises.rs` |
+//! | T8 | `manual.rs` |
+//! | T9 | `revokes.rs` |
+//! | C3 | `deadlocks.rs` |
+//! | R6 | `jobs/records.rs` |
+//! | R7 | `jobs/protection.rs`, `jobs/protection_model.rs`, `jobs/workload.rs` |
+//! | S1, S2, S3 | `unsynced.rs` |
 
 #![expect(
     clippy::indexing_slicing,

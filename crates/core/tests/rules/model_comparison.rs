@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::command::{Command, ForceReply, Refusal, Released, Reply, TryReply, UnlockReply};
+use ticketlock_core::command::{Command, CommandError, ForceReply, Released, Reply, TryReply, UnlockReply};
 use ticketlock_core::output::{Availability, Event, Refused};
 use ticketlock_core::types::{LostReason, Token};
 
@@ -176,15 +176,15 @@ impl Comparison {
     fn translate_reply(&self, reply: Reply) -> ModelReply {
         let denied = |refusal| {
             ModelReply::Denied(match refusal {
-                Refusal::LockBySelf { .. } => "by self",
-                Refusal::CapacityMismatch { .. } => "capacity",
-                Refusal::ModeMismatch => "mode",
-                Refusal::RequestIdReused => "reused",
-                Refusal::RequestIdRequired => "id required",
-                Refusal::QueueFull { .. } => "full",
-                Refusal::TooManyClaims { .. } => "claims",
-                Refusal::TooManyJobIds { .. } => "job ids",
-                Refusal::Superseded => "superseded",
+                CommandError::LockBySelf { .. } => "by self",
+                CommandError::CapacityMismatch { .. } => "capacity",
+                CommandError::ModeMismatch => "mode",
+                CommandError::RequestIdReused => "reused",
+                CommandError::RequestIdRequired => "id required",
+                CommandError::QueueFull { .. } => "full",
+                CommandError::TooManyClaims { .. } => "claims",
+                CommandError::TooManyJobIds { .. } => "job ids",
+                CommandError::Superseded => "superseded",
             })
         };
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use ticketlock_core::command::{Command, LockRequest, Reattach, Refusal, Renew, Reply, TryReply, Unlock};
+use ticketlock_core::command::{Command, CommandError, LockRequest, Reattach, Renew, Reply, TryReply, Unlock};
 use ticketlock_core::control::POOL_CAPACITY;
 use ticketlock_core::job::Job;
 use ticketlock_core::options::LockOptions;
@@ -471,7 +471,6 @@ impl Operation {
                 token: grant.token,
                 by: Arc::from("operator"),
                 message: Arc::from("test"),
-                within: Duration::ZERO,
             },
             _ => return None,
         })
@@ -495,7 +494,7 @@ fn try_if_free(harness: &mut ShardHarness, key: &str) -> OperationResult {
     let (reply, sent) = harness.apply(command.clone());
 
     // Disconnected clients are no obstacle, but they can fill the queue.
-    if !matches!(reply, Reply::TryLock(Err(Refusal::QueueFull { .. }))) {
+    if !matches!(reply, Reply::TryLock(Err(CommandError::QueueFull { .. }))) {
         let is_granted = matches!(reply, Reply::TryLock(Ok(TryReply::Granted(_))));
         assert_eq!(
             availability == Availability::Free,

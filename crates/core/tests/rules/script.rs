@@ -32,7 +32,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Reattach, Removal, Renew, Reply, Unlock};
@@ -184,7 +183,6 @@ impl ExampleRunner {
                 token: Token(options.number("token").unwrap()),
                 by: Arc::from("op"),
                 message: owner,
-                within: Duration::ZERO,
             },
             "cancel" => Command::CancelTicket {
                 key,

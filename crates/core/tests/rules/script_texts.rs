@@ -2,7 +2,7 @@
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Reply, TryReply, UnlockReply};
-use ticketlock_core::job::{Job, Run, Skip};
+use ticketlock_core::job::{Job, Run, UnrunJob};
 use ticketlock_core::output::{Event, Obstacle, Refused, WaitReason};
 use ticketlock_core::types::{Outcome, OutcomeStatus};
 
@@ -45,7 +45,8 @@ fn refusal_text(refused: Refused) -> String {
         Some(Cause::Cancelled(notice)) => format!(" by {}: {}", notice.by, notice.reason),
         _ => obstacle_text(refused.obstacle),
     };
-    format!("refused {:?}{explanation}", refused.reason)
+    // The scripts use the name that the journal gives every skipped job.
+    format!("refused {:?}{explanation}", refused.reason).replace("Skipped", "Replaced")
 }
 
 pub fn run_text(run: &Run) -> String {
@@ -73,7 +74,7 @@ pub fn run_text(run: &Run) -> String {
     text
 }
 
-pub fn skip_text(skip: &Skip) -> String {
+pub fn skip_text(skip: &UnrunJob) -> String {
     let winner = skip.cause.winner().unwrap();
     let verb = match *skip.cause {
         Cause::Done(_) => "done",

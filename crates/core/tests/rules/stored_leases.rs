@@ -80,7 +80,7 @@ fn hand_over(harness: &mut ShardHarness, waiter: LockRequest) -> Token {
 fn renew_at_once(harness: &mut ShardHarness, token: Token) -> Option<Duration> {
     harness
         .shard
-        .renew_at_once(&renewal(token), harness.now, &Step::default())
+        .renew_at_once(&renewal(token), harness.now, &Step::new(|| 0))
 }
 
 fn is_held_after(harness: &mut ShardHarness, time: Duration) -> bool {
@@ -106,7 +106,7 @@ fn a_running_server_withdraws_the_grant_of_a_silent_waiter() {
     let mut harness = presuming_harness();
     let renewal = renewal(hand_over(&mut harness, request(spec(2))));
     assert_eq!(
-        harness.shard.heartbeat_at_once(&renewal, harness.now, &Step::default()),
+        harness.shard.heartbeat_at_once(&renewal, harness.now, &Step::new(|| 0)),
         None
     );
     assert!(!is_held_after(&mut harness, Config::default().ack_timeout));
@@ -235,13 +235,13 @@ impl SlowShard {
                 for change in self.commits.pop_front().unwrap_or_default() {
                     harness.records.apply(change);
                 }
-                harness.shard.release(&mut self.pending, || now, drop);
+                harness.shard.release_step(&mut self.pending, || now, drop);
             }
             Action::Wait => harness.now = now.after(SECOND * 2 / 3),
             Action::Restart => {
                 harness.now = now.after(SECOND);
                 harness.shard = recover(&mut harness.records, harness.now);
-                self.pending = Step::default();
+                self.pending = Step::new(|| 0);
                 self.commits.clear();
             }
         }
@@ -265,7 +265,7 @@ impl SlowShard {
 
             let mut shard = recover(&mut records, now);
             while let Some(deadline) = shard.next_deadline().filter(|deadline| *deadline <= last_moment) {
-                shard.apply(Command::FireTimers, deadline, &mut Step::default());
+                shard.apply(Command::FireTimers, deadline, &mut Step::new(|| 0));
             }
             assert_eq!(holder(&shard, last_moment), Some(token), "with {stored} further steps");
         }
@@ -293,7 +293,7 @@ proptest! {
     fn each_recovery_keeps_a_lease_that_was_confirmed_at_once(actions in prop::collection::vec(any_action(), 1..200)) {
         let mut shard = SlowShard {
             harness: presuming_harness(),
-            pending: Step::default(),
+            pending: Step::new(|| 0),
             commits: VecDeque::new(),
         };
         for action in &actions {

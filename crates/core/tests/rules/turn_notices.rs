@@ -73,14 +73,14 @@ impl Key {
     }
 
     fn apply(&mut self, command: Command) -> Sent {
-        let mut step = Step::default();
+        let mut step = Step::new(|| 0);
         self.shard.apply(command, self.now, &mut step);
         let mut sent = Sent {
             notified: step.next_turn_notices().map(|stream| stream.0).collect(),
             ..Sent::default()
         };
         let now = self.now;
-        self.shard.release(
+        self.shard.release_step(
             &mut step,
             || now,
             |effect| {

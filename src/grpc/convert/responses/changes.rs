@@ -169,8 +169,8 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
     };
     match recorded {
         Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run)),
-        Some(Recorded::Skip(skip)) if skip.is_miss() => converted.missed = Some(jobs::skip(&skip)),
-        Some(Recorded::Skip(skip)) => converted.skipped = Some(jobs::skip(&skip)),
+        Some(Recorded::Unrun(skip)) if skip.is_miss() => converted.missed = Some(jobs::skip(&skip)),
+        Some(Recorded::Unrun(skip)) => converted.skipped = Some(jobs::skip(&skip)),
         None => {}
     }
     converted

@@ -1,7 +1,7 @@
 //! Converts job history: runs, skips, corrections, and the *winner*, the job in whose favor a request was refused.
 
 use ticketlock_core::cause::{Winner, WinnerState};
-use ticketlock_core::job::{Correction, Job, JobRecord, MonitoredJob, Run, Skip};
+use ticketlock_core::job::{Correction, Job, JobRecord, MonitoredJob, Run, UnrunJob};
 use ticketlock_proto::v1;
 
 use super::fields::{duration_field, timestamp};
@@ -52,7 +52,7 @@ pub(super) fn winner(winner: &Winner) -> v1::JobSummary {
     summary
 }
 
-pub(super) fn skip(skip: &Skip) -> v1::JobSummary {
+pub(super) fn skip(skip: &UnrunJob) -> v1::JobSummary {
     let state = if skip.is_miss() {
         v1::JobState::Missed
     } else {

@@ -136,7 +136,7 @@ fn refused_reason(reason: RefusedReason) -> v1::RefusedReason {
         RefusedReason::NotHeld => v1::RefusedReason::NotHeld,
         RefusedReason::Disconnected => v1::RefusedReason::Disconnected,
         RefusedReason::Revoked => v1::RefusedReason::Revoked,
-        RefusedReason::Replaced => v1::RefusedReason::Replaced,
+        RefusedReason::Skipped => v1::RefusedReason::Replaced,
         RefusedReason::Deadlock => v1::RefusedReason::Deadlock,
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, Skip};
+use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{NumberedRecord, Revoke, TicketRecord, TokenUnlock};
 use ticketlock_core::types::{TicketId, Token};
 
@@ -199,13 +199,13 @@ pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<NumberedRecord>, U
     let spec = spec.ok_or_else(|| missing("spec"))?;
     let spec = spec_from_wire(spec)?;
 
-    let mut skip = Skip::new(Arc::new(spec), job_from_wire(job.unwrap_or_default()), cause);
+    let mut skip = UnrunJob::new(Arc::new(spec), job_from_wire(job.unwrap_or_default()), cause);
     skip.number = number;
     skip.ticket = TicketId(ticket);
     skip.waited = Duration::from_millis(waited);
     skip.unix_seconds = unix_seconds;
     skip.follows_gap = follows_gap;
-    Ok(Some(NumberedRecord::Skip(Arc::new(skip))))
+    Ok(Some(NumberedRecord::Unrun(Arc::new(skip))))
 }
 
 /// Returns `None` if this version does not know the cause.

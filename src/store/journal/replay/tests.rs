@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures_util::FutureExt as _;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::{Run, Skip};
+use ticketlock_core::job::{Run, UnrunJob};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, HoldRecord, HolderState, NumberedRecord, TicketEnd, TicketRecord,
     TokenUnlock,
@@ -94,9 +94,9 @@ fn random_commit(rng: &mut Rng, shard: u32, mark: u64) -> EncodedChanges {
             NumberedRecord::Unlock(Arc::new(unlock))
         }
         3 => {
-            let mut skip = Skip::new(spec, Arc::default(), Arc::new(Cause::Paused));
+            let mut skip = UnrunJob::new(spec, Arc::default(), Arc::new(Cause::Paused));
             skip.number = number;
-            NumberedRecord::Skip(Arc::new(skip))
+            NumberedRecord::Unrun(Arc::new(skip))
         }
         _ => {
             let mut run = Run::new(spec, Arc::default(), TicketEnd::default());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, Skip};
+use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     Change, EndReason, HolderState, NumberedRecord, Records, Revoke, TicketEnd, TicketRecord, TokenUnlock,
 };
@@ -127,7 +127,7 @@ fn put_records() -> Vec<Change> {
 fn records() -> Vec<NumberedRecord> {
     let run = run(31);
     let cause = Cause::Done(Winner::of_run(&run));
-    let mut skip = Skip::new(Arc::clone(&run.spec), job(), Arc::new(cause));
+    let mut skip = UnrunJob::new(Arc::clone(&run.spec), job(), Arc::new(cause));
     skip.number = 32;
     skip.ticket = TicketId(21);
     skip.waited = Duration::from_secs(3);
@@ -157,7 +157,7 @@ fn records() -> Vec<NumberedRecord> {
 
     vec![
         NumberedRecord::Run(run),
-        NumberedRecord::Skip(Arc::new(skip)),
+        NumberedRecord::Unrun(Arc::new(skip)),
         NumberedRecord::Freeze(33, freeze()),
         NumberedRecord::Pool(34, pool()),
         NumberedRecord::Release(35, Arc::new(release)),

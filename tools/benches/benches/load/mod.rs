@@ -66,7 +66,7 @@ impl Load {
     fn new() -> Self {
         Self {
             shard: Shard::recover(Config::default(), Records::default(), Recovery::at(Time(1))),
-            steps: Step::default(),
+            steps: Step::new(|| 0),
             now: Time(1),
             key: Arc::from("images/hot"),
             owner: Arc::from("node-17/worker-3"),
@@ -176,7 +176,7 @@ impl Load {
     fn release(&mut self) {
         self.steps.changes.clear();
         let (now, token) = (self.now, &mut self.token);
-        self.shard.release(
+        self.shard.release_step(
             &mut self.steps,
             || now,
             |effect| {

@@ -8,9 +8,10 @@ use core::cmp::Reverse;
 
 use crate::cause::Cause;
 use crate::control::{ActiveFreeze, FreezeList, Scope};
+use crate::output::Step;
 use crate::record::NumberedRecord;
-use crate::shard::state::freeze_index::StoredFreeze;
-use crate::shard::{Shard, Step};
+use crate::shard::Shard;
+use crate::shard::operators::freeze_index::StoredFreeze;
 use crate::types::Time;
 
 /// Bound: changed scopes that are matched against each contended key. If more scopes change at once, every contended
@@ -66,7 +67,7 @@ impl Shard {
             });
 
             for active in added.into_iter().chain(wanted).cloned() {
-                let number = shard.next_number(step);
+                let number = shard.counter.next(step);
                 step.put_record(NumberedRecord::Freeze(number, Arc::clone(&active.freeze)));
                 changed.push(active.freeze.scope.clone());
                 shard.freezes.insert(StoredFreeze { number, active });

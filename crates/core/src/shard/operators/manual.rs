@@ -10,8 +10,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::job::Interruption;
-use crate::shard::state::TicketIndex;
-use crate::shard::{Shard, Step};
+use crate::output::Step;
+use crate::shard::Shard;
+use crate::shard::lock::state::TicketIndex;
 use crate::types::{LockSpec, Outcome, OutcomeStatus, RefusedReason, TicketId, Time};
 
 /// A change to a manual hold.

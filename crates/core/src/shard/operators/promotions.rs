@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 
 use crate::command::Removal;
 use crate::control::{Notice, Promotion};
-use crate::output::{Promoted, WaiterView};
-use crate::shard::rules::grant::GrantCause;
-use crate::shard::state::TicketIndex;
-use crate::shard::{Shard, Step};
+use crate::output::{Promoted, Step, WaiterView};
+use crate::shard::Shard;
+use crate::shard::lock::grant::GrantCause;
+use crate::shard::lock::state::TicketIndex;
 use crate::types::{TicketId, Time};
 
 /// Bound: how many overtaken tickets the reply lists.
@@ -65,7 +65,7 @@ impl Shard {
 
     fn move_to_front(&mut self, index: TicketIndex, notice: Notice, step: &mut Step) {
         let promotion = Arc::new(Promotion {
-            number: self.next_number(step),
+            number: self.counter.next(step),
             key: Arc::clone(&self.tickets[index].spec.key),
             ticket: self.tickets[index].id,
             owner: Arc::clone(&self.tickets[index].spec.owner),

@@ -1,5 +1,7 @@
-//! Read access to a shard: key views, availability, and surveys of the longest holds and waits.
+//! Read access to a shard. A read changes nothing, and its caller must not expose it before the commit (G1).
 
 mod availability;
+mod obstacles;
+pub mod scan;
 pub(super) mod survey;
 mod view;

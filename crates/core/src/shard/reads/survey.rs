@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::shard::state::{Key, Ticket};
+use crate::shard::lock::state::{Key, Ticket};
 use crate::shard::{Shard, Totals};
 use crate::types::Time;
 

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use crate::deadlock::{BlockedRequest, BlockingHolder};
 use crate::output::{HolderView, KeyView, TokenView, WaiterView};
-use crate::shard::Shard;
-use crate::shard::state::{Key, TicketIndex};
+use crate::shard::lock::state::{Key, TicketIndex};
+use crate::shard::{Shard, Totals};
 use crate::types::{Mode, TicketId, Time, Token};
 
 /// Bound: how many holders a [`KeyView`] lists. A shared key can have many more.
@@ -183,6 +183,15 @@ impl Shard {
             connected: ticket.is_connected(),
             job: ticket.job.clone(),
             promotion: ticket.promotion.clone(),
+        }
+    }
+
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        Totals {
+            keys: self.keys.len() as u64,
+            holders: self.holds.len(),
+            waiters: self.tickets.len() as u64 - self.holds.len(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::{Command, Refusal, Reply, TryReply};
+use ticketlock_core::command::{Command, CommandError, Reply, TryReply};
 use ticketlock_core::job::{DaysOfUse, Forget, RunLimits};
 use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::types::{LockSpec, OutcomeStatus};
@@ -30,7 +30,7 @@ pub fn harness_with(change: impl FnOnce(&mut RunLimits)) -> ShardHarness {
 }
 
 /// Requests a job and lets it succeed. Returns false if it was skipped. The key's first segment is the identity.
-pub fn try_job(harness: &mut ShardHarness, key: &str, id: usize) -> Result<bool, Refusal> {
+pub fn try_job(harness: &mut ShardHarness, key: &str, id: usize) -> Result<bool, CommandError> {
     let mut lock = request(LockSpec::exclusive(key, key));
     lock.options.job = Some(Arc::new(once(&id.to_string())));
     let (Reply::TryLock(reply), _) = harness.apply(Command::TryLock(lock)) else {
@@ -129,7 +129,7 @@ fn a_key_that_is_full_of_requested_ids_rejects_new_ones_until_they_expire() {
     restart_after(&mut harness, DAY);
     assert_eq!(pass(&mut harness, "k", 0..5), 0);
 
-    let refusal = Refusal::TooManyJobIds {
+    let refusal = CommandError::TooManyJobIds {
         pinned: 5,
         is_key_full: true,
     };
@@ -151,7 +151,7 @@ fn a_full_shard_rejects_only_keys_with_many_requested_ids() {
     for day in 0..10 {
         restart_after(&mut harness, DAY);
         assert_eq!(pass(&mut harness, "large", 0..10), 0);
-        let refusal = Refusal::TooManyJobIds {
+        let refusal = CommandError::TooManyJobIds {
             pinned: 10,
             is_key_full: false,
         };

@@ -18,7 +18,7 @@ use ticketlock_core::job::RunLimits;
 use ticketlock_core::record::{Change, Records};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, Time};
-use ticketlock_core::{Config, Recovery, Shard, Step};
+use ticketlock_core::{Config, Recovery, Shard};
 
 use super::once;
 use crate::harness::request;
@@ -78,9 +78,8 @@ impl StoredShard {
     }
 
     fn apply(&mut self, command: Command) -> Reply {
-        let mut step = Step::default();
+        let mut step = crate::harness::step_at(self.unix_seconds);
         let now = self.now();
-        self.shard.set_unix_seconds(self.unix_seconds);
         let reply = self.shard.apply(command, now, &mut step);
 
         for change in step.take_changes(step.changes.len()) {
@@ -89,7 +88,7 @@ impl StoredShard {
             }
             self.records.apply(change);
         }
-        self.shard.release(&mut step, || now, drop);
+        self.shard.release_step(&mut step, || now, drop);
         reply
     }
 

@@ -85,7 +85,7 @@ impl Model {
             return ModelReply::Refused(RefusedReason::NotHeld);
         }
         if self.skip_new_job(request).is_some() {
-            return ModelReply::Refused(RefusedReason::Replaced);
+            return ModelReply::Refused(RefusedReason::Skipped);
         }
 
         let own = match self.reenter(request) {

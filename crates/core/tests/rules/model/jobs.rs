@@ -84,7 +84,7 @@ impl Model {
         if is_done {
             return Some(ModelEvent::AlreadyDone);
         }
-        Some(ModelEvent::Refused(RefusedReason::Replaced))
+        Some(ModelEvent::Refused(RefusedReason::Skipped))
     }
 
     /// Ends a wait in favour of a newer request (Q6).
@@ -98,7 +98,7 @@ impl Model {
                 is_done: false,
             });
         }
-        self.end_wait(index, RefusedReason::Replaced);
+        self.end_wait(index, RefusedReason::Skipped);
     }
 
     pub(super) fn is_done_waiter(&self, index: usize) -> bool {
