@@ -413,6 +413,8 @@ tests:
         values: "0x40 1x40"
       - series: 'ticketlock_forgotten_job_keys_total{job="ticketlock", instance="a"}'
         values: "0x40 1x40"
+      - series: 'ticketlock_protected_job_ids_ratio{job="ticketlock", instance="a"}'
+        values: "0.79x40 0.8x40"
       - series: 'ticketlock_forgotten_recent_job_ids_total{job="ticketlock", instance="a"}'
         values: "0x40 1x40"
     promql_expr_test:
@@ -423,6 +425,7 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="TicketlockJobFailed"}', value: 1}
+          - {labels: '{alertname="TicketlockJobIdsNearlyFull"}', value: 1}
           - {labels: '{alertname="TicketlockJobsForgotten"}', value: 1}
           - {labels: '{alertname="TicketlockRecentJobIdsForgotten"}', value: 1}
   - name: skipped jobs, forgotten ids and freezes are no faults

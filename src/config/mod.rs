@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ticketlock_core::job::RunLimits;
+use ticketlock_core::job::HistoryLimits;
 use ticketlock_core::sharding::ShardCount;
 
 use limits::Limits;
@@ -65,7 +65,7 @@ pub struct ServerConfig {
     /// Also monitors the prefixes of the access rules. Default `false`.
     pub monitor_access_prefixes: bool,
     /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
-    pub runs: RunLimits,
+    pub history: HistoryLimits,
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
     /// leaders. Default: none.
     pub permanent_prefixes: PermanentPrefixes,
@@ -132,7 +132,7 @@ impl Default for ServerConfig {
             host: String::new(),
             monitored_prefixes: Vec::new(),
             monitor_access_prefixes: false,
-            runs: RunLimits::default(),
+            history: HistoryLimits::default(),
             permanent_prefixes: PermanentPrefixes::default(),
             log_slower_than: Duration::from_secs(1),
             monitored_jobs: Vec::new(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ticketlock_core::Shard;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::{Run, UnrunJob};
+use ticketlock_core::job::{PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
 
@@ -28,10 +28,10 @@ pub(crate) struct HistoryFilter {
 
 impl HistoryFilter {
     /// Returns a shard's runs for the selected keys, one slice per key.
-    fn runs_in<'a>(&'a self, rules: &'a Shard) -> Vec<&'a [Arc<Run>]> {
+    fn runs_in<'a>(&'a self, rules: &'a Shard) -> Vec<&'a [Arc<PackedRun>]> {
         match &self.key {
-            Some(key) => vec![rules.runs_of(key)],
-            None => rules.runs_below(&self.prefix).collect(),
+            Some(key) => vec![rules.jobs().runs_of(key)],
+            None => rules.jobs().runs_below(&self.prefix).collect(),
         }
     }
 
@@ -39,8 +39,19 @@ impl HistoryFilter {
     fn skips_in<'a>(&'a self, rules: &'a Shard) -> Vec<&'a Arc<UnrunJob>> {
         let prefix = &self.prefix;
         match &self.key {
-            Some(key) => rules.skips_of(key).iter().chain(rules.misses_of(key)).collect(),
-            None => rules.skips_below(prefix).chain(rules.misses_below(prefix)).collect(),
+            Some(key) => rules
+                .jobs()
+                .skips()
+                .of_key(key)
+                .iter()
+                .chain(rules.jobs().misses().of_key(key))
+                .collect(),
+            None => rules
+                .jobs()
+                .skips()
+                .with_prefix(prefix)
+                .chain(rules.jobs().misses().with_prefix(prefix))
+                .collect(),
         }
     }
 
@@ -60,7 +71,7 @@ pub(crate) struct HistoryEvent {
 /// The state machine's record of a job.
 #[derive(Clone)]
 pub(crate) enum Recorded {
-    Run(Arc<Run>),
+    Run(Arc<PackedRun>),
     /// A skip or a miss.
     Unrun(Arc<UnrunJob>),
 }
@@ -175,7 +186,7 @@ impl Service {
             if recorded.ticket() == TicketId::default() {
                 events.push((recorded.position(), HistoryEvent::from(recorded)));
             } else {
-                by_ticket.insert((recorded.ticket(), Arc::clone(recorded.key())), recorded);
+                by_ticket.insert((recorded.ticket(), Arc::from(recorded.key())), recorded);
             }
         }
 
@@ -211,15 +222,8 @@ impl Service {
     /// kind, plus those of the `recent` tickets.
     fn find_records(&self, rules: &Shard, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
         let count = filter.limit + 1;
-        // A key's runs are sorted by token. Its recent runs can have ended in another order, if they shared the lock.
-        let per_key_max = count + self.config().runs.runs_per_key_max;
-        let mut runs = Vec::new();
-        for of_key in self.own_runs(filter.runs_in(rules).into_iter()) {
-            match of_key.first() {
-                Some(run) if filter.only_failures => runs.extend(rules.failures_of(&run.spec.key)),
-                _ => runs.extend(of_key.iter().rev().take(per_key_max)),
-            }
-        }
+        let of_keys = self.own_runs(filter.runs_in(rules).into_iter());
+        let mut runs = Vec::from_iter(of_keys.flatten().filter(|run| run.is_failure || !filter.only_failures));
         let mut skips = filter.skips_in(rules);
         let searched = runs.len() + skips.len();
 
@@ -227,7 +231,7 @@ impl Service {
         let mut records = Vec::new();
         move_latest_to_front(&mut runs, count, |run| Position::of_run(run));
         for (index, run) in runs.into_iter().enumerate() {
-            if index < count || recent.contains(&run.ticket) {
+            if index < count || (!recent.is_empty() && recent.contains(&run.head().ticket)) {
                 records.push(Recorded::Run(Arc::clone(run)));
             }
         }
@@ -262,17 +266,17 @@ impl Service {
         let mut has_runs = false;
         for runs in self.own_runs(filter.runs_in(rules).into_iter()) {
             has_runs = true;
-            gaps.runs = gaps.runs.max(rules.runs_forgotten_until(runs));
+            gaps.runs = gaps.runs.max(rules.jobs().runs_forgotten_until(runs));
         }
         let is_known_key = filter.key.is_some() && has_runs;
-        if !is_known_key && rules.may_have_forgotten_keys() {
+        if !is_known_key && rules.jobs().may_have_forgotten_keys() {
             gaps.runs = Some(unix_seconds());
         }
 
         if filter.selects_skips() {
             let skips = filter.skips_in(rules).into_iter();
             let own = skips.filter(|skip| self.owns_key(&skip.spec.key));
-            gaps.skips = rules.skips_forgotten_until(own);
+            gaps.skips = rules.jobs().skips_forgotten_until(own);
         }
         gaps
     }
@@ -294,9 +298,9 @@ impl Service {
     /// This is needed because a partition keeps the runs of keys that it has handed over until they are evicted.
     pub(super) fn own_runs<'a>(
         &'a self,
-        keys: impl Iterator<Item = &'a [Arc<Run>]>,
-    ) -> impl Iterator<Item = &'a [Arc<Run>]> {
-        keys.filter(|runs| runs.first().is_some_and(|run| self.owns_key(&run.spec.key)))
+        keys: impl Iterator<Item = &'a [Arc<PackedRun>]>,
+    ) -> impl Iterator<Item = &'a [Arc<PackedRun>]> {
+        keys.filter(|runs| runs.first().is_some_and(|run| self.owns_key(run.key())))
     }
 }
 
@@ -334,16 +338,10 @@ struct Position {
 }
 
 impl Position {
-    fn of_run(run: &Run) -> Self {
-        // A correction renumbers the run, so use its token to keep it near its original position.
-        let number = if run.correction.is_some() {
-            run.token.0
-        } else {
-            run.number
-        };
+    fn of_run(run: &PackedRun) -> Self {
         Self {
             unix_seconds: run.unix_seconds,
-            number,
+            number: run.number,
         }
     }
 
@@ -356,16 +354,16 @@ impl Position {
 }
 
 impl Recorded {
-    fn key(&self) -> &Arc<str> {
+    fn key(&self) -> &str {
         match self {
-            Self::Run(run) => &run.spec.key,
+            Self::Run(run) => run.key(),
             Self::Unrun(skip) => &skip.spec.key,
         }
     }
 
     fn ticket(&self) -> TicketId {
         match self {
-            Self::Run(run) => run.ticket,
+            Self::Run(run) => run.head().ticket,
             Self::Unrun(skip) => skip.ticket,
         }
     }
@@ -394,7 +392,7 @@ impl HistoryEvent {
 impl From<Recorded> for HistoryEvent {
     fn from(recorded: Recorded) -> Self {
         let past = match &recorded {
-            Recorded::Run(run) => ticket_of_run(run),
+            Recorded::Run(run) => ticket_of_run(run.unpack()),
             Recorded::Unrun(skip) => ticket_of_skip(skip),
         };
         Self {
@@ -404,16 +402,16 @@ impl From<Recorded> for HistoryEvent {
     }
 }
 
-fn ticket_of_run(run: &Run) -> PastTicket {
+fn ticket_of_run(run: Run) -> PastTicket {
     PastTicket {
         unix_seconds: run.unix_seconds,
         ticket: run.ticket,
         token: Some(run.token),
-        spec: Arc::clone(&run.spec),
-        end: run.end.clone(),
+        spec: run.spec,
+        end: run.end,
         cause: None,
         is_stopped: run.is_stopped,
-        revoked: run.revoked.clone(),
+        revoked: run.revoked,
     }
 }
 

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use ticketlock_core::Shard;
-use ticketlock_core::job::{MonitoredJob, Run};
+use ticketlock_core::job::{MonitoredJob, PackedRun};
 use ticketlock_core::types::Token;
 
 use super::Service;
@@ -114,7 +114,7 @@ struct FoundJobs {
 
 struct RankedJob {
     rank: JobRank,
-    latest_runs: Vec<Arc<Run>>,
+    latest_runs: Vec<Arc<PackedRun>>,
 }
 
 /// The sort key of the job list, in ascending order.
@@ -135,12 +135,12 @@ enum JobFailure {
 
 impl JobRank {
     /// Ranks a key by its `runs`, which are ordered oldest first. Only the latest `runs_max` are considered.
-    fn of(runs: &[Arc<Run>], runs_max: usize, config: &ServerConfig) -> Self {
+    fn of(runs: &[Arc<PackedRun>], runs_max: usize, config: &ServerConfig) -> Self {
         let is_stopped = runs
             .last()
-            .is_some_and(|run| run.is_stopped && !config.is_permanent(&run.spec.key));
+            .is_some_and(|run| run.is_stopped && !config.is_permanent(run.key()));
         let mut latest_first = runs.iter().rev().take(runs_max);
-        let failure = match latest_first.position(|run| run.is_failure()) {
+        let failure = match latest_first.position(|run| run.is_failure) {
             Some(0) => JobFailure::InLatestRun,
             _ if is_stopped => JobFailure::InLatestRun,
             Some(_) => JobFailure::InEarlierRun,

@@ -28,6 +28,7 @@ pub(crate) mod census;
 mod context;
 pub(crate) mod control;
 mod history;
+mod job_ids;
 mod jobs;
 pub(crate) mod manual;
 mod partition;
@@ -143,6 +144,7 @@ impl Service {
         };
         context.spawn(service.clone().keep_freezes_in_sync());
         context.spawn(service.clone().follow_pause());
+        context.spawn(service.clone().limit_job_history());
         if let Some(role) = context.store.info().role() {
             context.spawn(service.clone().follow_rollbacks(role));
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::job::Run;
+use ticketlock_core::job::PackedRun;
 use ticketlock_core::partition::Assignment;
 use ticketlock_core::record::NumberedRecord;
 
@@ -125,18 +125,18 @@ impl Service {
         let mut runs = Vec::new();
         for record in partition.numbered_records_of(&first.from).await? {
             if let NumberedRecord::Run(run) = record
-                && next.owns(own, &run.spec.key)
-                && is_transferred(&run.spec.key)
+                && next.owns(own, run.key())
+                && is_transferred(run.key())
             {
                 runs.push(run);
             }
         }
 
-        let shard_of = |run: &Arc<Run>| self.shards().shard_of(&run.spec.key);
+        let shard_of = |run: &Arc<PackedRun>| self.shards().shard_of(run.key());
         runs.sort_by_cached_key(|run| (shard_of(run), run.token));
         for of_shard in runs.chunk_by(|one, other| shard_of(one) == shard_of(other)) {
             let Some(first_run) = of_shard.first() else { continue };
-            let shard = self.shards.for_key(&first_run.spec.key);
+            let shard = self.shards.for_key(first_run.key());
             for runs in of_shard.chunks(RUNS_PER_STEP) {
                 shard
                     .change_and_wait(|rules, now, steps| rules.import_runs(runs, now, steps))

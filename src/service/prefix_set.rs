@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ticketlock_core::Shard;
 use ticketlock_core::control::Scope;
-use ticketlock_core::job::Run;
+use ticketlock_core::job::PackedRun;
 use ticketlock_core::shard::Survey;
 use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::Time;
@@ -55,8 +55,8 @@ impl PrefixSet {
     }
 
     /// Returns a shard's recorded runs for the matching keys, one slice per key.
-    pub(crate) fn runs_in<'a>(&'a self, rules: &'a Shard) -> impl Iterator<Item = &'a [Arc<Run>]> {
-        self.iter().flat_map(|prefix| rules.runs_below(prefix))
+    pub(crate) fn runs_in<'a>(&'a self, rules: &'a Shard) -> impl Iterator<Item = &'a [Arc<PackedRun>]> {
+        self.iter().flat_map(|prefix| rules.jobs().runs_below(prefix))
     }
 
     /// Returns a shard's [survey](Shard::survey) for each prefix. The surveys share the `keys_max` budget.

@@ -247,17 +247,24 @@ fn describe_command_error(error: CommandError) -> ApiError {
             format!("too many reentrant claims: the limit is {limit} per lock (--claims-per-hold-max)"),
         )
         .with("limit", limit),
-        CommandError::TooManyJobIds { pinned, is_key_full } => {
-            let setting = if is_key_full {
-                "protected-ids-per-key-max"
-            } else {
-                "protected-ids-max"
-            };
+        CommandError::TooManyJobIds {
+            of_key,
+            of_server,
+            limit,
+        } => {
             let message = format!(
-                "once: the job did not run because the server has no room for its ID: jobs still request {pinned} \
-                     earlier IDs of this key. Raise the server's --{setting}, or stop requesting IDs that are done"
+                "once: the job did not run because the server has no room for its ID: {of_server} of {limit} IDs are \
+                 protected, {of_key} of them for this key. Raise the server's --remembered-ids-max, lower its \
+                 --protect-idle-ids-for, or stop requesting IDs that are done"
             );
-            ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", setting)
+            ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", "remembered-ids-max")
+        }
+        CommandError::TooManyIdsOfKey { limit } => {
+            let message = format!(
+                "once: the job did not run because jobs still request {limit} earlier IDs of this key. Remove the \
+                 server's --protected-ids-per-key-max, or stop requesting IDs that are done"
+            );
+            ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", "protected-ids-per-key-max")
         }
         CommandError::Superseded => ApiError::new(
             ErrorReason::Superseded,

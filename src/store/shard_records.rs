@@ -172,11 +172,11 @@ impl<Tag: Default> ShardRecords<Tag> {
     /// Order: this relies on [`put_numbered_last`], so that the ticket has already moved to `past`.
     fn note_run(&mut self, record: &NumberedRecord) {
         if let NumberedRecord::Run(run) = record
-            && (run.is_stopped || run.revoked.is_some())
-            && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.ticket == run.ticket)
+            && (run.is_stopped || run.is_revoked)
+            && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.token == Some(run.token))
         {
             ended.is_stopped = run.is_stopped;
-            ended.revoked.clone_from(&run.revoked);
+            ended.revoked = run.unpack().revoked;
         }
     }
 

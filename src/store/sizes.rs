@@ -66,12 +66,8 @@ fn numbered_bytes(record: &NumberedRecord) -> usize {
     const MEMBER_OVERHEAD: usize = 24;
 
     match record {
-        NumberedRecord::Run(run) => {
-            let members: usize = run.members.iter().map(|name| name.len() + MEMBER_OVERHEAD).sum();
-            let correction = run.correction.as_deref().map_or(0, correction_bytes);
-            let revoked = run.revoked.as_deref().map_or(0, notice_bytes);
-            spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction + revoked
-        }
+        // The journal adds tags and lengths to the packed fields, which weighs most for very short metadata.
+        NumberedRecord::Run(run) => 3 * run.packed_bytes(),
         NumberedRecord::Unrun(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
         NumberedRecord::Freeze(_, freeze) => freeze_bytes(freeze),
         NumberedRecord::Pool(_, pool) => {

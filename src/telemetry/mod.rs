@@ -485,6 +485,12 @@ impl Telemetry {
         self.recorder.gauge(&names::HOLDERS, &[]).set(gauge_value(holders));
         self.recorder.gauge(&names::WAITERS, &[]).set(gauge_value(waiters));
 
+        let limits = service.config().history;
+        let ids = service.job_census().map(|census| census.ids()).unwrap_or_default();
+        self.recorder.gauge(&names::JOB_IDS, &[]).set(ids.total as f64);
+        let protected = limits.protected(ids) as f64 / limits.ids_max as f64;
+        self.recorder.gauge(&names::PROTECTED_JOB_IDS, &[]).set(protected);
+
         self.recorder
             .gauge(&names::READY, &[])
             .set(if service.ready().is_ok() { 1.0 } else { 0.0 });

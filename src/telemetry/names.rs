@@ -122,15 +122,16 @@ metrics! {
     RUNS = Counter, "ticketlock_runs_total", ["outcome"],
         "Recorded job runs, such as `ticketlock lock` commands, by outcome: success, failure, lost, stopped, \
          unspecified. Excludes keys under permanent-prefixes.";
-    FORGOTTEN_JOB_KEYS = Counter, "ticketlock_forgotten_job_keys_total", [],
-        "Keys whose record of successful `once` or `sequence` jobs was evicted because of job-keys-max. Those jobs can \
-         run again.";
+    JOB_IDS = Gauge, "ticketlock_job_ids", [],
+        "IDs and highest sequences of successful jobs that the active server remembers.";
+    PROTECTED_JOB_IDS = Gauge, "ticketlock_protected_job_ids_ratio", [],
+        "Protected job IDs as a fraction of remembered-ids-max. Above 0.9, the server starts to reject new IDs.";
     FORGOTTEN_JOB_IDS = Counter, "ticketlock_forgotten_job_ids_total", [],
-        "IDs of successful `once` jobs that were evicted because of ids-per-key-max or job-ids-max. Those jobs can run \
-         again.";
+        "IDs and highest sequences that were evicted because of remembered-ids-max. Those jobs can run again.";
+    FORGOTTEN_JOB_KEYS = Counter, "ticketlock_forgotten_job_keys_total", [],
+        "Keys with a single job ID that were evicted early, because the server is full and has too many such keys.";
     FORGOTTEN_RECENT_JOB_IDS = Counter, "ticketlock_forgotten_recent_job_ids_total", [],
-        "Evicted IDs that had succeeded or been requested within the last day, and did not fit under \
-         protected-ids-per-key-max or protected-ids-max.";
+        "Keys with a single job ID that were evicted within a day of their last use.";
     LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
         "Unix time of the latest recorded job run that failed or lost its lock, or 0 if there is none. Includes runs \
          from before a restart. Excludes keys under permanent-prefixes.";

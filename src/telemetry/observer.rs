@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::Run;
+use ticketlock_core::job::{DAY_SECONDS, ForgottenId, Run};
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
 use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, RefusedReason, TicketId, Time};
 use tracing::{debug, error, info, warn};
@@ -26,14 +26,6 @@ impl Observer for Telemetry {
         }
         self.statistics.key_changed(key_event);
         self.slow_log.key_changed(key_event);
-        if let Some(finished) = &key_event.finished {
-            for run in &finished.forgotten_ids {
-                self.id_forgotten(run, run.is_recent_at(finished.run.unix_seconds));
-            }
-            for key in &finished.forgotten_keys {
-                self.key_forgotten(key);
-            }
-        }
 
         let is_logged = match &key_event.kind {
             KeyEventKind::Lost { reason, .. } => {
@@ -82,6 +74,39 @@ impl Observer for Telemetry {
                 once = run.job.once.as_deref(),
                 note,
                 "{message}"
+            );
+        }
+    }
+
+    /// Only an ID that lost its protection early causes a warning, because recurring jobs eventually fill any limit.
+    fn id_forgotten(&self, id: &ForgottenId) {
+        self.recorder.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(1);
+        let head = id.run.head();
+        let Some(idle_seconds) = id.idle_seconds else {
+            if self.forgetting_log.admits(self.clock.now()) {
+                info!(
+                    key = head.key,
+                    once = head.id,
+                    succeeded = rfc3339(id.run.unix_seconds),
+                    "--remembered-ids-max reached; evicted an unprotected job ID, so the job can run again"
+                );
+            }
+            return;
+        };
+
+        self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
+        if idle_seconds < DAY_SECONDS {
+            self.recorder
+                .counter(&names::FORGOTTEN_RECENT_JOB_IDS, &[])
+                .increment(1);
+        }
+        if self.recent_ids_log.admits(self.clock.now()) {
+            warn!(
+                key = head.key,
+                once = head.id,
+                succeeded = rfc3339(id.run.unix_seconds),
+                "--remembered-ids-max reached with too many one-off keys; evicted this key's only job ID early, so the \
+                 job can run again"
             );
         }
     }
@@ -206,45 +231,6 @@ impl Handoffs {
 }
 
 impl Telemetry {
-    /// Counts and logs the eviction of a successful job's `once` ID, after which that job can run again. Only a recent
-    /// ID causes a warning, because every recurring job eventually reaches the limit.
-    fn id_forgotten(&self, run: &Run, is_recent: bool) {
-        self.recorder.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(1);
-        if is_recent {
-            self.recorder
-                .counter(&names::FORGOTTEN_RECENT_JOB_IDS, &[])
-                .increment(1);
-            if self.recent_ids_log.admits(self.clock.now()) {
-                warn!(
-                    key = &*run.spec.key,
-                    once = run.job.once.as_deref(),
-                    succeeded = rfc3339(run.unix_seconds),
-                    "--protected-ids-per-key-max or --protected-ids-max reached; evicted a job ID that was used within \
-                     the last day, so the job can run again"
-                );
-            }
-        } else if self.forgetting_log.admits(self.clock.now()) {
-            info!(
-                key = &*run.spec.key,
-                once = run.job.once.as_deref(),
-                succeeded = rfc3339(run.unix_seconds),
-                "--ids-per-key-max or --job-ids-max reached; evicted the record of this successful job, so the job can \
-                 run again"
-            );
-        }
-    }
-
-    /// Counts and logs the eviction of a key's runs, which would still have caused jobs to be skipped.
-    fn key_forgotten(&self, key: &str) {
-        self.recorder.counter(&names::FORGOTTEN_JOB_KEYS, &[]).increment(1);
-        if self.forgetting_log.admits(self.clock.now()) {
-            warn!(
-                key,
-                "--job-keys-max reached; evicted this key's record of successful jobs, so those jobs can run again"
-            );
-        }
-    }
-
     fn count_key_event(&self, shard: u32, key_event: &KeyEvent, arrived: Time) {
         let series = self.mode_series(key_event.spec.mode);
         let prefixes = self.prefixes.current();

@@ -125,7 +125,7 @@ impl Statistics {
             KeyEventKind::Granted { .. } => None,
             _ => event.token,
         };
-        let run = event.finished.as_ref().map(|finished| &finished.run);
+        let run = event.run.as_ref();
         let past = PastTicket {
             unix_seconds: unix_seconds(),
             ticket: event.ticket,

@@ -111,12 +111,7 @@ fn min_hold_continues_after_a_restart() {
 
 #[test]
 fn the_history_selects_entries_and_names_its_gaps() {
-    let server = start(&[
-        "--shards=1",
-        "--job-keys-max=2",
-        "--runs-per-key-max=3",
-        "--protected-ids-max=0",
-    ]);
+    let server = start(&["--shards=1", "--job-keys-max=2", "--runs-per-key-max=3"]);
     for (key, command, status) in [("a/1", "false", 1), ("a/2", "true", 0)] {
         check(&server, &format!("lock {key} {command}"), status);
     }
@@ -140,7 +135,7 @@ fn the_history_selects_entries_and_names_its_gaps() {
     }
     assert_eq!(keys(" --runs"), "b/3 b/2 a/2 a/2 a/2 a/1");
     assert!(check(&server, "history b/1", 0).contains("older runs may be missing"));
-    assert_eq!(metric(&server, "ticketlock_forgotten_job_keys_total"), 1.0);
+    assert_eq!(metric(&server, "ticketlock_job_ids"), 3.0);
 }
 
 #[test]

@@ -120,11 +120,7 @@ async fn ids_are_bounded() {
     let keys_max = count / 100;
     let id_keys = TASKS.max(count / 1_000);
     let ids_per_key = count / id_keys;
-    let limits = [
-        format!("--ids-per-key-max={ids_per_key}"),
-        format!("--job-ids-max={}", count / 10),
-        format!("--protected-ids-max={}", count / 10 * 4),
-    ];
+    let limits = [format!("--remembered-ids-max={}", 2 * count)];
     let server = start_with(dir.path(), keys_max, &limits);
     print_usage("empty", &server, dir.path());
 
@@ -134,8 +130,7 @@ async fn ids_are_bounded() {
     .await;
     print_usage(&format!("after {count} ids"), &server, dir.path());
     let job = |id: usize| exit_code(&server.run(&["lock", "ids/0", &format!("--once=order-{id}"), "false"]));
-    assert_eq!(job(ids_per_key - 21), 0, "an id before the latest runs is remembered");
-    assert_eq!(job(0), 1, "the oldest id is forgotten");
+    assert_eq!(job(0), 0, "the oldest id is remembered");
 
     run_jobs(&server, "numbered/", keys_max - id_keys, 20, |lock, run| {
         lock.newest().sequence(run as u64)

@@ -298,7 +298,7 @@ fn layers_have_only_allowed_dependencies() {
     let core = dependencies("crates/core/Cargo.toml");
     assert!(
         core.iter()
-            .all(|name| ["foldhash", "hashbrown", "slab", "smallvec"].contains(&name.as_str())),
+            .all(|name| ["foldhash", "hashbrown", "postcard", "serde", "slab", "smallvec"].contains(&name.as_str())),
         "ticketlock-core has a dependency that is not allowed: {core:?}"
     );
     let client = dependencies("client-rs/Cargo.toml");

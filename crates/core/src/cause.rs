@@ -64,6 +64,7 @@ impl Miss {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Winner {
     pub key: Arc<str>,
+    /// Empty for a run without details.
     pub owner: Arc<str>,
     /// The winner's `once` and `sequence` conditions. Empty if it won only by being more recent (Q6).
     pub job: Arc<Job>,
@@ -87,9 +88,16 @@ impl Winner {
     #[must_use]
     pub fn of_run(run: &Run) -> Self {
         Self {
+            key: Arc::clone(&run.spec.key),
+            owner: if run.has_details() {
+                Arc::clone(&run.spec.owner)
+            } else {
+                Arc::default()
+            },
+            job: Arc::clone(&run.job),
+            state: WinnerState::Succeeded,
             unix_seconds: run.unix_seconds,
             correction: run.correction.clone(),
-            ..Self::of_request(&run.spec, Arc::clone(&run.job), WinnerState::Succeeded)
         }
     }
 

@@ -289,13 +289,15 @@ pub enum CommandError {
         /// The maximum number of claims per hold.
         limit: u32,
     },
-    /// The job has a new `once` ID, and pinned IDs leave no room for it (R7).
+    /// The job would add an ID, and the protected IDs leave no room for it (R8).
     TooManyJobIds {
-        /// The number of the key's pinned IDs.
-        pinned: usize,
-        /// True if the key has reached its own ceiling, and false if its shard has.
-        is_key_full: bool,
+        /// The protected IDs of the job's key.
+        of_key: usize,
+        of_server: usize,
+        limit: usize,
     },
+    /// The job would add an ID, and its key has reached `repeated_ids_per_key_max` (R8).
+    TooManyIdsOfKey { limit: usize },
     /// A retry with a higher attach number has superseded this attempt (C1).
     Superseded,
 }

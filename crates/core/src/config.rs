@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::job::RunLimits;
+use crate::job::HistoryLimits;
 
 /// The configuration of a shard. Per-request limits are not included, because the caller enforces them.
 #[derive(Clone, Debug)]
@@ -31,8 +31,8 @@ pub struct Config {
     pub stall_threshold: Duration,
     /// The seed for the hash maps. It is fixed so that test runs are reproducible.
     pub hash_seed: u64,
-    /// This shard's limits for the run history. Recovered runs beyond them are evicted gradually as new runs are recorded.
-    pub run_limits: RunLimits,
+    /// This shard's limits for the job history.
+    pub history: HistoryLimits,
     /// Persists short grants as already acknowledged, so that the actual ack changes no record (G8).
     pub presumes_acks: bool,
     /// Allows leases of up to this length to be granted before their fsync. [`Step::needs_sync`](crate::Step::needs_sync)
@@ -54,7 +54,7 @@ impl Default for Config {
             update_interval: Duration::from_secs(1),
             stall_threshold: Duration::from_secs(1),
             hash_seed: 0,
-            run_limits: RunLimits::default(),
+            history: HistoryLimits::default(),
             presumes_acks: false,
             unsynced_lease_max: None,
         }

@@ -5,6 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::{TicketId, Time, Token};
 
 /// The `capacity` that a semaphore request passes to use the size of the key's pool (M1).
@@ -15,7 +17,7 @@ pub const MEMBERS_MAX: usize = 10_000;
 pub const POOL_TEXT_BYTES_MAX: usize = 512 * 1024;
 
 /// Who performed an action, and why.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     pub by: Arc<str>,
     pub reason: Arc<str>,

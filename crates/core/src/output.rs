@@ -442,17 +442,7 @@ pub struct KeyEvent {
     /// True if the request is a job (R1).
     pub is_job: bool,
     /// Set if the event ends the hold of a job (R1).
-    pub finished: Option<Arc<FinishedRun>>,
-}
-
-/// A run that was just recorded, and the records that were evicted to make room for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FinishedRun {
-    pub run: Arc<Run>,
-    /// The evicted keys that had a binding run.
-    pub forgotten_keys: Vec<Arc<str>>,
-    /// The individually evicted successful runs with a `once` ID.
-    pub forgotten_ids: Vec<Arc<Run>>,
+    pub run: Option<Arc<Run>>,
 }
 
 /// The kinds of [`KeyEvent`].

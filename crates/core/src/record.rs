@@ -10,11 +10,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::cause::Cause;
 use crate::control::{Freeze, FurtherMembers, MemberRelease, Pool, Promotion};
-use crate::job::{Job, Run, UnrunJob};
+use crate::job::{Job, PackedRun, UnrunJob};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
 /// A change to the records of a shard.
@@ -99,7 +100,7 @@ impl TicketRecord {
 /// Keep the variants small. A store holds every run in this form, and a larger one would prolong a failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NumberedRecord {
-    Run(Arc<Run>),
+    Run(Arc<PackedRun>),
     /// A skipped or missed job.
     Unrun(Arc<UnrunJob>),
     /// An unlock by token. Its `token` is the record number.
@@ -224,7 +225,7 @@ pub struct EndRecord {
 }
 
 /// The reason why a request ended without an unlock.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndReason {
     /// The request held the lock and lost it.
     Lost(LostReason),
@@ -233,7 +234,7 @@ pub enum EndReason {
 }
 
 /// How a hold or a wait ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketEnd {
     /// The duration of the hold, or of the wait if the request was never granted.
     pub lasted: Duration,

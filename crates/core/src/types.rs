@@ -11,6 +11,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// A point in time on the server's monotonic clock, in nanoseconds since an origin that the caller chooses. It is never
 /// wall-clock time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,11 +45,11 @@ impl Time {
 
 /// A ticket number, which identifies a request while it waits and while it holds the lock. One counter per shard issues
 /// both ticket numbers and fencing tokens.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TicketId(pub u64);
 
 /// A fencing token, which is greater than every earlier token of the same key (G2).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token(pub u64);
 
 impl core::fmt::Display for TicketId {
@@ -64,7 +66,7 @@ impl core::fmt::Display for Token {
 
 /// A 128-bit ID that a client generates for each logical request and reuses for its retries (C1). Anyone who knows the
 /// ID can act on behalf of the request, so events and views never contain it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId(pub [u8; 16]);
 
 impl core::fmt::Debug for RequestId {
@@ -109,7 +111,7 @@ pub struct Stream {
 }
 
 /// The lock mode, which determines who can hold a key at the same time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// Compatible with no other holder.
     Exclusive,
@@ -126,7 +128,7 @@ pub enum Mode {
 }
 
 /// The policy for a request whose stream has ended (T3).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnDisconnect {
     /// The request ends when the client closes the stream. If the client becomes unreachable instead, a hold lasts
     /// until the end of the lease that the client may rely on.
@@ -141,7 +143,7 @@ pub enum OnDisconnect {
 }
 
 /// The policy for a request whose owner already holds the key through another request (C2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SameOwner {
     /// The request joins the queue like any other.
     Wait,
@@ -161,7 +163,7 @@ pub enum DetachCause {
 }
 
 /// The result of a holder's critical section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum OutcomeStatus {
     /// The client has not reported a result.
     #[default]
@@ -173,7 +175,7 @@ pub enum OutcomeStatus {
 }
 
 /// The result of a holder's critical section, which an unlock passes to the next holder (G5).
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Outcome {
     pub status: OutcomeStatus,
     /// A short note. The caller limits its length.
@@ -183,11 +185,15 @@ pub struct Outcome {
 /// The immutable part of a lock request. The ticket, its record and all events share one copy.
 ///
 /// If several requests share a ticket (C2), the ticket has the `LockSpec` of the first one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockSpec {
+    // A `PackedRun` keeps the skipped fields in its head.
+    #[serde(skip)]
     pub key: Arc<str>,
+    #[serde(skip)]
     pub owner: Arc<str>,
     /// Identifies the request in retries and cancellations. Without an ID, neither is possible.
+    #[serde(skip)]
     pub request_id: Option<RequestId>,
     pub mode: Mode,
     /// The maximum time in the queue. `None` means no limit, and zero means that the request never waits.
@@ -245,7 +251,7 @@ pub struct EventOptions {
 }
 
 /// The reason why a hold ended without an unlock.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LostReason {
     /// The lease was not renewed in time.
     Expired,
@@ -265,7 +271,7 @@ pub enum LostReason {
 }
 
 /// The reason why a request ended without a grant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefusedReason {
     /// The lock is not available, and the request does not allow waiting.
     WouldWait,

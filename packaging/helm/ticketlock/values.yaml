@@ -107,7 +107,8 @@ resources:
     cpu: 100m
     # Each server, including a standby, keeps all locks and the job history in memory. A history at its default limits
     # needs up to 1.4 GB, so raise this if you run many jobs.
-    memory: 256Mi
+    # Enough for a full job history with the default limits.
+    memory: 768Mi
 # If your cluster assigns UIDs and GIDs, as OpenShift does, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true

@@ -201,9 +201,8 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_OVERDUE_AFTER", value_name = "KEY=DURATION")]
     #[arg(value_delimiter = ',', value_parser = parse_overdue_after)]
     pub overdue_after: Vec<(String, Duration)>,
-    /// Maximum number of keys whose job runs are retained for `history`. Keys with a successful `--once` or
-    /// `--sequence` job have a separate quota of the same size. Each shard gets a share of the limit. Beyond it, the
-    /// shard evicts the least recently run key of the identity with the most keys, so that key's jobs can run again.
+    /// Maximum number of keys whose job runs are retained for `history`. Keys of `--once` or `--sequence` jobs have a
+    /// separate quota of the same size. Job IDs are remembered regardless of this limit.
     #[arg(
         long,
         env = "TICKETLOCK_JOB_KEYS_MAX",
@@ -221,46 +220,39 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000), help_heading = "Limits", hide_short_help = true)]
     pub runs_per_key_max: u32,
-    /// Maximum number of unprotected `--once` IDs retained per key, up to 10000. Over the limit, the oldest ID is
-    /// evicted and can run again.
+    /// Maximum number of successful `--once` IDs that the server remembers, from 10. A key's highest `--sequence` counts
+    /// as one. At the limit, the server evicts unprotected IDs, and rejects new IDs if there are none.
     #[arg(
         long,
-        env = "TICKETLOCK_IDS_PER_KEY_MAX",
+        env = "TICKETLOCK_REMEMBERED_IDS_MAX",
         value_name = "NUMBER",
-        default_value = "1000"
+        default_value = "1000000"
     )]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000), help_heading = "Limits", hide_short_help = true)]
-    pub ids_per_key_max: u32,
-    /// Maximum number of unprotected `--once` IDs retained across all keys, in addition to each key's latest runs. Each
-    /// shard gets a share of the limit. Beyond it, the shard evicts the oldest ID of the identity with the most IDs.
+    #[arg(value_parser = clap::value_parser!(u32).range(10..=100_000_000), help_heading = "Limits", hide_short_help = true)]
+    pub remembered_ids_max: u32,
+    /// How long the job IDs of an unused key stay protected from eviction.
     #[arg(
         long,
-        env = "TICKETLOCK_JOB_IDS_MAX",
-        value_name = "NUMBER",
-        default_value = "100000"
+        env = "TICKETLOCK_PROTECT_IDLE_IDS_FOR",
+        value_name = "DURATION",
+        default_value = "35d"
     )]
-    #[arg(value_parser = clap::value_parser!(u32).range(0..=100_000_000), help_heading = "Limits", hide_short_help = true)]
-    pub job_ids_max: u32,
-    /// Maximum number of `--once` IDs per key that are protected from eviction because jobs may still request them, up
-    /// to 100000. A key that is full of IDs that jobs request again on later days rejects new IDs.
-    #[arg(
-        long,
-        env = "TICKETLOCK_PROTECTED_IDS_PER_KEY_MAX",
-        value_name = "NUMBER",
-        default_value = "10000"
-    )]
+    #[arg(value_parser = parse_idle_time, help_heading = "Limits", hide_short_help = true)]
+    pub protect_idle_ids_for: Duration,
+    /// Rejects new `--once` IDs of a key that has this many IDs which jobs keep requesting on later days. By default,
+    /// only `--remembered-ids-max` applies.
+    #[arg(long, env = "TICKETLOCK_PROTECTED_IDS_PER_KEY_MAX", value_name = "NUMBER")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000), help_heading = "Limits", hide_short_help = true)]
-    pub protected_ids_per_key_max: u32,
-    /// Maximum number of protected `--once` IDs across all keys, divided evenly among the shards. Each key with such
-    /// IDs also uses `--runs-per-key-max` of it. 0 disables protection.
-    #[arg(
-        long,
-        env = "TICKETLOCK_PROTECTED_IDS_MAX",
-        value_name = "NUMBER",
-        default_value = "400000"
-    )]
-    #[arg(value_parser = clap::value_parser!(u32).range(0..=100_000_000), help_heading = "Limits", hide_short_help = true)]
-    pub protected_ids_max: u32,
+    pub protected_ids_per_key_max: Option<u32>,
+    /// Has no effect.
+    #[arg(long, env = "TICKETLOCK_IDS_PER_KEY_MAX", hide = true)]
+    pub ids_per_key_max: Option<u32>,
+    /// Removed.
+    #[arg(long, env = "TICKETLOCK_JOB_IDS_MAX", value_parser = reject_removed_id_limit, hide = true)]
+    job_ids_max: Option<u32>,
+    /// Removed.
+    #[arg(long, env = "TICKETLOCK_PROTECTED_IDS_MAX", value_parser = reject_removed_id_limit, hide = true)]
+    protected_ids_max: Option<u32>,
     #[command(flatten)]
     pub limits: LimitArgs,
 }
@@ -328,6 +320,19 @@ pub fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
         return Err("the duration must be between 1s and 3650d, as in jobs/weekly=8d".to_owned());
     }
     Ok((key, time))
+}
+
+fn parse_idle_time(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text)?;
+    let limits = Duration::from_hours(24)..=Duration::from_hours(3_650 * 24);
+    if !limits.contains(&time) {
+        return Err("must be between 1d and 3650d, as in 35d".to_owned());
+    }
+    Ok(time)
+}
+
+fn reject_removed_id_limit(_: &str) -> Result<u32, String> {
+    Err("this setting was replaced by remembered-ids-max, which limits all job IDs of the server".to_owned())
 }
 
 pub(super) fn parse_shards(text: &str) -> Result<u32, String> {

@@ -20,7 +20,7 @@ use ticketlock::internals::launch::{
 };
 use ticketlock::internals::store::file;
 use ticketlock::internals::telemetry::logging::{self, FilterHandle, LogFormat};
-use ticketlock_core::job::RunLimits;
+use ticketlock_core::job::{HistoryLimits, short_time};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::without_secrets;
 
@@ -177,6 +177,9 @@ async fn warn_about_missing_store(store: &StoreUrl, settings: &Settings) {
 }
 
 fn log_warnings(settings: &Settings) {
+    if !settings.is_default("ids-per-key-max") {
+        tracing::warn!("ids-per-key-max has no effect, because only remembered-ids-max limits job IDs; remove it");
+    }
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
@@ -263,7 +266,7 @@ async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<ServerCo
         log_slower_than: args.log_slower_than,
         monitored_jobs: args.monitored_jobs.clone(),
         overdue_after: args.overdue_after.iter().cloned().collect(),
-        runs: run_limits(args),
+        history: history_limits(args),
         ..ServerConfig::default()
     })
 }
@@ -415,15 +418,14 @@ fn limits(args: &ServeArgs) -> Limits {
     limits
 }
 
-fn run_limits(args: &ServeArgs) -> RunLimits {
-    RunLimits {
-        ids_per_key_max: args.ids_per_key_max as usize,
-        ids_max: args.job_ids_max as usize,
-        protected_per_key_max: args.protected_ids_per_key_max as usize,
-        protected_max: args.protected_ids_max as usize,
+fn history_limits(args: &ServeArgs) -> HistoryLimits {
+    HistoryLimits {
+        ids_max: args.remembered_ids_max as usize,
+        repeated_ids_per_key_max: args.protected_ids_per_key_max.map(|limit| limit as usize),
+        idle_seconds: short_time(args.protect_idle_ids_for.as_secs()),
         keys_max: args.job_keys_max as usize,
         runs_per_key_max: args.runs_per_key_max as usize,
-        ..RunLimits::default()
+        ..HistoryLimits::default()
     }
 }
 

@@ -35,8 +35,8 @@ impl Service {
     pub(crate) async fn search_jobs(&self, prefixes: &PrefixSet, search: &Search) -> Result<Vec<Arc<str>>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
             let first_runs = prefixes.runs_in(rules).filter_map(<[_]>::first);
-            let keys = first_runs.map(|run| &run.spec.key);
-            Vec::from_iter(keys.filter(|key| search.is_in(key)).cloned())
+            let keys = first_runs.map(|run| run.key());
+            Vec::from_iter(keys.filter(|key| search.is_in(key)).map(Arc::from))
         });
         let mut keys = found.await?.concat();
         keys.retain(|key| self.owns_key(key));
@@ -47,7 +47,7 @@ impl Service {
     /// Returns the latest `limit` skips and misses of a key.
     pub(crate) async fn latest_skips(&self, key: &str, limit: usize) -> Result<History, ApiError> {
         let found = self.read(key, Priority::High, |rules, _| {
-            [rules.skips_of(key), rules.misses_of(key)].concat()
+            [rules.jobs().skips().of_key(key), rules.jobs().misses().of_key(key)].concat()
         });
         let mut skips = found.await?;
         skips.sort_by_key(|skip| Reverse(skip.number));
@@ -93,9 +93,15 @@ fn history_of(mut skips: Vec<Arc<UnrunJob>>, limit: usize) -> History {
 /// Returns a shard's keys that have skips or misses but no runs, each with the Unix time of its latest skip or miss.
 fn find_jobs_without_runs(rules: &Shard, prefixes: &PrefixSet) -> Vec<(Arc<str>, u64)> {
     let mut latest = BTreeMap::new();
-    let skips_and_misses = |prefix| rules.skips_below(prefix).chain(rules.misses_below(prefix));
+    let skips_and_misses = |prefix| {
+        rules
+            .jobs()
+            .skips()
+            .with_prefix(prefix)
+            .chain(rules.jobs().misses().with_prefix(prefix))
+    };
     for skip in prefixes.iter().flat_map(skips_and_misses) {
-        if rules.runs_of(&skip.spec.key).is_empty() {
+        if rules.jobs().runs_of(&skip.spec.key).is_empty() {
             let time = latest.entry(Arc::clone(&skip.spec.key)).or_default();
             *time = skip.unix_seconds.max(*time);
         }
@@ -110,7 +116,7 @@ fn find_jobs_in_use(rules: &Shard, prefixes: &PrefixSet, surveyed_max: usize, no
         return Vec::new();
     }
     let first_runs = prefixes.runs_in(rules).filter_map(<[_]>::first);
-    let mut keys = Vec::from_iter(first_runs.filter_map(|run| rules.scan_key(&run.spec.key)));
+    let mut keys = Vec::from_iter(first_runs.filter_map(|run| rules.scan_key(run.key())));
     // A job has no record until its first run ends, so also look for jobs among the keys that are held or waited for.
     // To bound the cost, use surveys, which return only the longest holds and waits.
     let surveys = prefixes.surveys_in(rules, surveyed_max, surveyed_max, now);
@@ -143,7 +149,10 @@ fn has_command_metadata(key: KeyRef<'_>) -> bool {
 fn find_replaced_jobs(rules: &Shard, prefixes: &PrefixSet, since: u64) -> Vec<Arc<UnrunJob>> {
     let mut latest = BTreeMap::new();
     // A key's skips are in chronological order, so the latest one overwrites the others.
-    for skip in prefixes.iter().flat_map(|prefix| rules.skips_below(prefix)) {
+    for skip in prefixes
+        .iter()
+        .flat_map(|prefix| rules.jobs().skips().with_prefix(prefix))
+    {
         if skip.unix_seconds >= since && matches!(*skip.cause, Cause::Replaced(_)) {
             latest.insert(&skip.spec.key, skip);
         }

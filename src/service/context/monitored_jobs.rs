@@ -68,7 +68,7 @@ impl MonitoredJobs {
     /// Returns the state of a job, or `None` if it is not monitored. `rules` is the state machine of the key's shard.
     pub(in crate::service) fn read(&self, key: &str, rules: &Shard, store: &dyn Store) -> Option<MonitoredJob> {
         let listed = self.update(key, rules)?;
-        let failure = rules.failures_of(key).next_back();
+        let failure = rules.jobs().runs_of(key).iter().rfind(|run| run.is_failure);
 
         // The store persists when the job was first listed, so that restarts cannot hide a job that never runs.
         let listed_at = store.info().settings.monitored_since(key).unwrap_or(listed.added);
@@ -89,8 +89,8 @@ impl MonitoredJobs {
     fn update(&self, key: &str, rules: &Shard) -> Option<ListedJob> {
         let mut by_key = self.by_key.lock();
         let listed = by_key.get_mut(key)?;
-        if !rules.runs_of(key).is_empty() {
-            let success = rules.job_record(key).latest_success;
+        let success = rules.jobs().latest_success(key);
+        if success.is_some() || !rules.jobs().runs_of(key).is_empty() {
             listed.seen_success = success.map(|run| run.unix_seconds);
         }
         Some(*listed)

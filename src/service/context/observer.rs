@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::Run;
+use ticketlock_core::job::{ForgottenId, Run};
 use ticketlock_core::output::KeyEvent;
 use ticketlock_core::types::Time;
 
@@ -35,6 +35,11 @@ pub trait Observer: Send + Sync + 'static {
     /// Called for each new or recovered run that failed or lost its lock, except for keys under `permanent-prefixes`.
     fn failure_recorded(&self, run: &Run) {
         let _ = run;
+    }
+
+    /// Called when the server has evicted an ID or a highest sequence, so that its job can run again.
+    fn id_forgotten(&self, id: &ForgottenId) {
+        let _ = id;
     }
 
     /// Called after a successful commit. `took` is zero if the store reported the result immediately.

@@ -54,15 +54,15 @@ fn find_keys(rules: &Shard, scope: &Scope) -> FrozenKeys {
     // An exact scope needs only one key, because a key sorts before all others that have it as a prefix.
     let keys_max = if scope.is_exact { 1 } else { KEYS_MAX };
     let in_use = rules.scan_in_order(&scope.prefix, None, keys_max);
-    let runs = rules.runs_below(&scope.prefix).take(keys_max);
-    let with_runs = Vec::from_iter(runs.filter_map(|runs| Some(&runs.first()?.spec.key)));
+    let runs = rules.jobs().runs_below(&scope.prefix).take(keys_max);
+    let with_runs = Vec::from_iter(runs.filter_map(|runs| Some(Arc::from(runs.first()?.key()))));
 
     let mut found = FrozenKeys {
         is_partial: in_use.len().max(with_runs.len()) == KEYS_MAX,
         ..FrozenKeys::default()
     };
     let with_pools = rules.pools().map(|pool| &pool.key);
-    let names = in_use.iter().map(KeyRef::name).chain(with_runs).chain(with_pools);
+    let names = in_use.iter().map(KeyRef::name).chain(&with_runs).chain(with_pools);
     found.known = names.filter(|key| scope.contains(key)).cloned().collect();
 
     for key in in_use.iter().filter(|key| scope.contains(key.name())) {

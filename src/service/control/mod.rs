@@ -77,7 +77,7 @@ impl Service {
             }
             let forgotten = self.shards.for_key(key).change_and_wait(|rules, now, steps| Forgotten {
                 corrected: rules.forget(key, what, notice, now, steps),
-                record: rules.job_record(key),
+                record: rules.jobs().summary(key),
             });
             forgotten.await
         };

@@ -46,7 +46,7 @@ use std::sync::Arc;
 use ticketlock_core::Shard;
 use ticketlock_core::command::{Command, LockRequest, Reply};
 use ticketlock_core::output::{PendingRevoke, Step};
-use ticketlock_core::shard::Totals;
+use ticketlock_core::shard::{JobHistory, Totals};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
 
@@ -154,6 +154,14 @@ impl ShardRunner {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Shard, Time, &mut Step) -> T,
     ) -> Result<T, ApiError> {
+        self.start_change(change)?.await
+    }
+
+    /// Like [`change_and_wait`](Self::change_and_wait), but runs `change` before it returns.
+    pub(super) fn start_change<T, F: FnOnce(&mut Shard, Time, &mut Step) -> T>(
+        self: &Arc<Self>,
+        change: F,
+    ) -> Result<impl Future<Output = Result<T, ApiError>> + use<T, F>, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;
         let run = |rules: &mut Shard, now, steps: &mut Step| {
@@ -166,8 +174,10 @@ impl ShardRunner {
             self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
             self.advance(state);
         }
-        committed.await.unwrap_or(Err(ApiError::StoreUnavailable))?;
-        value.ok_or(ApiError::Bug)
+        Ok(async {
+            committed.await.unwrap_or(Err(ApiError::StoreUnavailable))?;
+            value.ok_or(ApiError::Bug)
+        })
     }
 
     /// Requests a lock, or attaches to an earlier request with the same request ID. The lock's events are pushed to
@@ -420,6 +430,11 @@ impl ShardRunner {
     /// sent to a client.
     pub(in crate::service) fn peek<T>(&self, read: impl FnOnce(&Shard) -> T) -> Result<T, ApiError> {
         Ok(read(&self.state.lock().open()?.rules))
+    }
+
+    /// Like [`peek`](Self::peek), but for the census of the job history, which changes no record.
+    pub(super) fn with_jobs<T>(&self, count: impl FnOnce(&mut JobHistory) -> T) -> Result<T, ApiError> {
+        Ok(count(self.state.lock().open()?.rules.jobs_mut()))
     }
 
     /// Returns the number of keys, holders and waiters, including uncommitted changes.

@@ -123,8 +123,12 @@ impl ShardRunner {
             StoreError::Unknown(format!("panic during shard recovery: {message}"))
         })?;
 
-        for run in rules.runs_below("").flatten() {
-            self.context.note_run(run);
+        for runs in rules.jobs().runs_below("") {
+            let failure = runs.iter().rfind(|run| run.is_failure);
+            let stop = runs.iter().rfind(|run| run.is_stopped);
+            for run in failure.into_iter().chain(stop) {
+                self.context.note_run(&run.unpack());
+            }
         }
         if rules.pending_revokes().next().is_some() {
             self.context.revoke_added.notify_one();
@@ -169,13 +173,13 @@ impl ShardRunner {
     fn rules_config(&self) -> Config {
         let server = &self.context.config;
         let limits = self.context.limits.load();
-        let mut run_limits = server.runs.for_one_of(server.shards.get() as usize);
-        run_limits.has_identities = server.access.is_some();
+        let mut history = server.history.for_one_of(server.shards.get() as usize);
+        history.has_identities = server.access.is_some();
         Config {
             hash_seed: self.context.ids.draw(),
             waiters_max: limits.waiters_per_key_max,
             claims_max: limits.claims_per_hold_max,
-            run_limits,
+            history,
             // Persisting grants as already acked (G8) gains nothing with a shared store, where an ack waits for a
             // commit anyway (J1).
             presumes_acks: !self.context.is_shared,

@@ -65,8 +65,8 @@ impl ShardRunner {
                 Effect::Publish(ref key_event) => {
                     position.revision += 1;
                     self.context.observer.key_changed(self.number, key_event, arrived);
-                    if let Some(finished) = &key_event.finished {
-                        self.observe_run(&finished.run);
+                    if let Some(run) = &key_event.run {
+                        self.observe_run(run);
                     }
                     if !watchers.is_empty() {
                         for watcher in watchers.watching(&key_event.spec.key) {

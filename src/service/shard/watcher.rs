@@ -308,7 +308,7 @@ mod tests {
             token: None,
             waiters: 1,
             is_job: false,
-            finished: None,
+            run: None,
         };
         watcher.key_changed(0, HistoryPosition::default(), &key_event);
         watcher.add_page(0, old, HistoryPosition::default(), &[]);

@@ -107,7 +107,7 @@ fn write_no_op(fields: &mut Fields) -> &mut Fields {
 /// Freezes, pools and further members have no placeholder, because a reader that skips them would grant their locks.
 fn write_numbered<'a>(fields: &'a mut Fields, record: &NumberedRecord) -> &'a mut Fields {
     match record {
-        NumberedRecord::Run(run) => write_no_op(fields).message(15, |it| write_run(it, run)),
+        NumberedRecord::Run(run) => write_no_op(fields).message(15, |it| write_run(it, &run.unpack())),
         NumberedRecord::Unrun(skip) => write_no_op(fields).message(20, |it| write_skip(it, skip)),
         NumberedRecord::Unlock(unlock) => write_no_op(fields).message(22, |it| write_unlock(it, unlock)),
         NumberedRecord::Release(number, release) => write_no_op(fields).message(17, |it| {
@@ -386,10 +386,10 @@ fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
     if let Some(notice) = &run.revoked {
         write_notice(fields, 12, notice);
     }
-    for start in run.days.0 {
+    for start in run.days.starts {
         fields.number(13, start);
     }
-    fields.number(14, run.is_pinned)
+    fields.optional(15, Some(run.days.clock).filter(|clock| *clock != run.days.latest()))
 }
 
 fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner, WinnerState};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
+use ticketlock_core::job::{Correction, Job, PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
     OutcomeRecord, Revoke, TicketEnd, TicketRecord, TokenUnlock,
@@ -422,11 +422,17 @@ fn runs_and_token_unlocks() {
     run.revoked = Some(Arc::new(notice()));
     run.members = vec!["a".into(), "b".into()];
     run.correction = Some(correction());
-    check_record("run", NumberedRecord::Run(Arc::new(run.clone())));
+    let record = |run: &Run| NumberedRecord::Run(Arc::new(PackedRun::new(run)));
+    check_record("run", record(&run));
 
-    run.days.0 = [UNIX_SECONDS, UNIX_SECONDS - 100_000, 0];
-    run.is_pinned = true;
-    check_record("pinned-run", NumberedRecord::Run(Arc::new(run)));
+    // Only 0.13.0 writes pins.
+    run.days.starts = [1_800_000_000, 1_799_900_000, 0];
+    run.days.clock = 1_800_000_000;
+    let pinned = (SHARD, Change::PutNumbered(record(&run)), StartTimes::default());
+    assert_eq!(decode_change(&mut fixed("pinned-run").as_slice()), Ok(Some(pinned)));
+
+    run.days.clock = 1_700_000_000;
+    check_record("run-without-details", record(&run.without_details("team/")));
 
     let mut unlock = TokenUnlock {
         key: "key".into(),

@@ -480,8 +480,10 @@ pub(super) struct WireRun {
     /// drops them when it rewrites the record. The ID then counts as last requested at `unix_seconds`.
     #[prost(uint64, repeated, packed = "false", tag = "13")]
     pub(super) days: Vec<u64>,
-    #[prost(bool, tag = "14")]
-    pub(super) is_pinned: bool,
+    // Tag 14 is reserved: 0.13.0 writes a flag there.
+    /// What the wall clock showed at the start of the latest day, if that differs from the first of `days`.
+    #[prost(uint32, optional, tag = "15")]
+    pub(super) day_clock: Option<u32>,
 }
 
 /// Additional data about the ticket in a change, which earlier versions may ignore.

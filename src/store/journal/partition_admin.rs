@@ -467,8 +467,8 @@ fn adopt_records(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)])
                     ("freeze", freeze.scope.clone())
                 }
                 NumberedRecord::Pool(_, pool) => ("pool", Scope::new(Arc::clone(&pool.key), true)),
-                NumberedRecord::Run(run) if run.is_binding() || run.correction.is_some() => {
-                    assignment.fetch_runs(&run.spec.key, name);
+                NumberedRecord::Run(run) if run.is_binding() => {
+                    assignment.fetch_runs(run.key(), name);
                     continue;
                 }
                 _ => continue,

@@ -118,38 +118,38 @@ async fn a_correction_needs_its_permission_and_is_audited() {
 
 #[tokio::test]
 async fn a_key_remembers_more_ids_than_runs() {
-    let site = Site::start("runs-per-key-max = 3\nids-per-key-max = 2\nprotected-ids-per-key-max = 4");
+    let site = Site::start("runs-per-key-max = 3");
     for id in 0..7 {
         site.run(once("job", "ann", &format!("customer{id}")), Success).await;
     }
-    assert_eq!(site.metric("ticketlock_forgotten_job_ids_total").await, 1.0);
-    assert_eq!(site.metric("ticketlock_forgotten_recent_job_ids_total").await, 1.0);
-    wait_until_async("the forgotten id is logged", async || site.log().contains("customer0")).await;
     let site = site.restart();
-    for id in 1..7 {
+    for id in 0..7 {
         site.refusal(once("job", "bob", &format!("customer{id}"))).await;
     }
-    site.acquire(once("job", "bob", "customer0")).await;
+    assert_eq!(site.metric("ticketlock_job_ids").await, 7.0);
 }
 
-/// Goal: the identity that has the most keys, or the most ids, makes room, although those of the other one are older.
+/// Goal: one-off keys make room for each other, although the IDs of another identity are older.
 #[tokio::test]
 async fn one_identity_cannot_erase_the_successes_of_another() {
-    let limits = "shards = 1\njob-keys-max = 10\njob-ids-max = 6\nruns-per-key-max = 3\nprotected-ids-max = 0";
-    let site = Site::with_tokens(limits);
+    let site = Site::with_tokens("shards = 1\njob-keys-max = 1\nremembered-ids-max = 20");
     for day in 0..5 {
         succeed_as(&site, "team", "nightly", &day.to_string()).await;
     }
-    for number in 0..15 {
+    for number in 0..22 {
         succeed_as(&site, "blind", &format!("order/{number}"), "paid").await;
     }
-    for number in 0..15 {
-        succeed_as(&site, "blind", "invoices", &number.to_string()).await;
-    }
+    wait_until_async("the server is within its limit", async || {
+        site.metric("ticketlock_job_ids").await == 20.0
+    })
+    .await;
+    wait_until_async("the forgotten ID is logged", async || {
+        site.log().contains("too many one-off keys")
+    })
+    .await;
     assert_eq!(ids(&site, "nightly").await, 5);
     assert_eq!(ids(&site, "order/0").await, 0);
-    assert_eq!(ids(&site, "invoices").await, 7);
-    assert_eq!(site.metric("ticketlock_forgotten_job_keys_total").await, 7.0);
+    assert!(site.metric("ticketlock_forgotten_recent_job_ids_total").await > 0.0);
 }
 
 #[tokio::test]

@@ -14,9 +14,9 @@ fn faketime_library() -> PathBuf {
         .expect("the faketime package is installed")
 }
 
-/// Starts a server whose wall clock is `days` days ahead, and whose ordinary limits retain three runs per key.
+/// Starts a server whose wall clock is `days` days ahead, and which keeps the details of three runs per key.
 fn start(store: &Path, days: u32, limit: &str) -> ServerProcess {
-    let mut command = serve_command(&["--shards=1", "--runs-per-key-max=3", "--ids-per-key-max=1", limit]);
+    let mut command = serve_command(&["--shards=1", "--runs-per-key-max=3", limit]);
     command
         .arg(format!("--store=file:{}", store.display()))
         .arg("--log=error");
@@ -63,6 +63,31 @@ fn a_full_key_rejects_a_new_id_and_names_the_setting() {
 }
 
 #[test]
-fn a_full_shard_rejects_a_new_id_and_names_the_setting() {
-    check_ceiling("protected-ids-max", 6 + 3);
+fn a_full_server_rejects_a_new_id_and_names_both_settings() {
+    let store = tempfile::tempdir().expect("a directory");
+    let server = start(store.path(), 0, "--remembered-ids-max=10");
+    assert!((0..10).all(|file| import(&server, file).stdout == b"ran\n"));
+    let rejected = import(&server, 10);
+    let message = String::from_utf8_lossy(&rejected.stderr);
+    assert!(exit_code(&rejected) != 0 && rejected.stdout.is_empty(), "{rejected:?}");
+    for part in ["--remembered-ids-max", "--protect-idle-ids-for", "TOO_MANY_JOB_IDS"] {
+        assert!(message.contains(part), "{message}");
+    }
+    assert_eq!(pass(&server), 0);
+    drop(server);
+
+    let server = start(store.path(), 36, "--remembered-ids-max=10");
+    assert_eq!(exit_code(&server.run(&["lock", "new", "--once=monday", "true"])), 0);
+}
+
+#[test]
+fn a_removed_setting_names_its_replacement() {
+    for setting in ["--job-ids-max=5", "--protected-ids-max=5"] {
+        let output = serve_command(&[setting]).output().expect("an exit status");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && message.contains("remembered-ids-max"),
+            "{message}"
+        );
+    }
 }

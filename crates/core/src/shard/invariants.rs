@@ -76,7 +76,7 @@ impl Shard {
             self.tickets.iter().filter(|(_, ticket)| ticket.job.is_some()).count()
         );
 
-        self.runs.check_invariants();
+        self.jobs.check_invariants();
         self.check_pools();
         self.check_indexes();
     }

@@ -15,7 +15,7 @@
 //! | `lock/` | queues, grants, leases, disconnects and recovery | Q1 to Q4, G1, G2, G4, G5, T1 to T7, T10, T11 |
 //! | `requests/` | `TryLock`, retries, re-entries and unlocks by token | Q5, C1 to C4, G7 |
 //! | `sessions/` | acknowledgments, final grants and turn notices | G3, G8 to G10 |
-//! | `jobs/` | runs, skips, misses and job IDs | R1 to R7, Q6 |
+//! | `jobs/` | runs, skips, misses and job IDs | R1 to R8, Q6 |
 //! | `pools/` | semaphore slots and pool members | M1 to M3, G6 |
 //! | `operators/` | freezes, promotions, manual holds and revokes | F1, F2, Q7, T8, T9 |
 //! | `unsynced/` | background fsync, doubt and the grant pause | S1 to S3 |
@@ -61,8 +61,6 @@ use crate::output::{PendingRevoke, Step, StepLength};
 use crate::record::ActivePeriod;
 use crate::recovery::Loss;
 use crate::shard::counter::Counter;
-use crate::shard::jobs::run_memory::RunMemory;
-use crate::shard::jobs::skip_memory::SkipMemory;
 use crate::shard::lock::indexes::hash_index::HashIndex;
 use crate::shard::lock::indexes::spares::Spares;
 use crate::shard::lock::indexes::ticket_list::{ALL_HOLDS, TicketList};
@@ -73,6 +71,7 @@ use crate::shard::pools::pool_state::{PoolState, StoredMembers};
 use crate::shard::requests::unlock_memory::UnlockMemory;
 use crate::types::{Time, Token};
 
+pub use jobs::history::JobHistory;
 pub use operators::manual::{ManualChange, ManualHold};
 pub use reads::survey::Survey;
 
@@ -118,9 +117,7 @@ pub struct Shard {
     holds: TicketList<ALL_HOLDS>,
     manual_tickets: BTreeSet<TicketIndex>,
     revokes: BTreeMap<Token, PendingRevoke>,
-    runs: RunMemory,
-    skips: SkipMemory,
-    misses: SkipMemory,
+    jobs: JobHistory,
     freezes: Freezes,
     pools: HashMap<Arc<str>, PoolState, FixedState>,
     /// The further members of each hold or lock delay that occupies several permits of a pool.

@@ -16,8 +16,7 @@ use crate::output::Step;
 use crate::record::{Change, ClaimRecord, HoldRecord, HolderState, NumberedRecord, Records, TicketRecord};
 use crate::shard::Shard;
 use crate::shard::counter::Counter;
-use crate::shard::jobs::run_memory::RunMemory;
-use crate::shard::jobs::skip_memory::SkipMemory;
+use crate::shard::jobs::history::JobHistory;
 use crate::shard::lock::indexes::hash_index::HashIndex;
 use crate::shard::lock::indexes::spares::Spares;
 use crate::shard::lock::indexes::ticket_list::TicketList;
@@ -67,13 +66,13 @@ impl Shard {
         let mut freezes = Vec::new();
         let mut pools = Vec::new();
         let mut runs = Vec::new();
+        let mut unrun = Vec::new();
         // For each key, the record number of each slot's latest release.
         let mut releases: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
         for record in records {
             match record {
                 NumberedRecord::Run(run) => runs.push(run),
-                NumberedRecord::Unrun(skip) if skip.is_miss() => self.misses.insert(skip),
-                NumberedRecord::Unrun(skip) => self.skips.insert(skip),
+                NumberedRecord::Unrun(job) => unrun.push(job),
                 NumberedRecord::Unlock(unlock) => self.index_unlock(unlock),
                 NumberedRecord::Members(number, members) => self.add_further_members(number, members),
                 NumberedRecord::Freeze(number, freeze) => {
@@ -88,7 +87,7 @@ impl Shard {
             }
         }
 
-        self.runs.restore(runs, unix_time.as_secs());
+        self.jobs = JobHistory::recover(&self.config, &runs, unrun, unix_time.as_secs());
         self.freezes = Freezes::new(freezes);
         for (number, pool) in pools {
             let releases = releases.remove(&pool.key).unwrap_or_default();
@@ -123,9 +122,7 @@ impl Shard {
             holds: TicketList::default(),
             manual_tickets: BTreeSet::new(),
             revokes: BTreeMap::new(),
-            runs: RunMemory::new(config.run_limits),
-            skips: SkipMemory::default(),
-            misses: SkipMemory::default(),
+            jobs: JobHistory::recover(&config, &[], Vec::new(), 0),
             further_members: BTreeMap::new(),
             freezes: Freezes::default(),
             pools: HashMap::with_hasher(hasher()),

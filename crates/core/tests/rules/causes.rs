@@ -49,7 +49,7 @@ fn check(job: Job, end_wait: impl FnOnce(&mut ShardHarness)) -> Cause {
         _ => None,
     }));
     assert_eq!(published, [&cause]);
-    let of_skips = Vec::from_iter(harness.shard.skips_of("k").iter().map(|skip| &skip.cause));
+    let of_skips = Vec::from_iter(harness.shard.jobs().skips().of_key("k").iter().map(|skip| &skip.cause));
     match cause.winner() {
         Some(_) => assert_eq!(of_skips, [&cause]),
         None => assert!(of_skips.is_empty()),

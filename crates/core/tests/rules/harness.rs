@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, ForceReply, LockRequest, Reply};
-use ticketlock_core::job::{Run, RunLimits};
-use ticketlock_core::output::{Availability, Effect, Event, FinishedRun, KeyEvent, KeyEventKind};
+use ticketlock_core::job::{Census, ForgottenId, HistoryLimits, PackedRun};
+use ticketlock_core::output::{Availability, Effect, Event, KeyEvent, KeyEventKind};
 use ticketlock_core::record::{ActivePeriod, Change, NumberedRecord, Records, Revoke};
 use ticketlock_core::shard::{ManualChange, ManualHold};
 use ticketlock_core::types::{LockSpec, RequestId, Stream, StreamId, StreamKind, TicketId, Time, Token};
@@ -98,8 +98,8 @@ impl ShardHarness {
         });
     }
 
-    pub fn change_run_limits(&mut self, change: impl FnOnce(&mut RunLimits)) {
-        self.configure(|config| change(&mut config.run_limits));
+    pub fn change_run_limits(&mut self, change: impl FnOnce(&mut HistoryLimits)) {
+        self.configure(|config| change(&mut config.history));
     }
 
     /// Changes the configuration, which reloads the shard from its records.
@@ -108,7 +108,7 @@ impl ShardHarness {
         self.reload(|_| {});
     }
 
-    pub fn import_runs(&mut self, runs: &[Arc<Run>]) {
+    pub fn import_runs(&mut self, runs: &[Arc<PackedRun>]) {
         self.change(|shard, now, step| shard.import_runs(runs, now, step));
     }
 
@@ -128,13 +128,35 @@ impl ShardHarness {
         self.shard.get(key, 0, None, self.now).availability
     }
 
-    /// Returns the runs that were published, with what they evicted.
-    pub fn finished_runs(&self) -> impl Iterator<Item = &FinishedRun> {
-        self.published.iter().filter_map(|event| event.finished.as_deref())
+    /// Returns the stored runs, with and without details.
+    pub fn runs(&self) -> Vec<Arc<PackedRun>> {
+        let runs = self.records.numbered.values().filter_map(|record| match record {
+            NumberedRecord::Run(run) => Some(Arc::clone(run)),
+            _ => None,
+        });
+        runs.collect()
     }
 
-    pub fn runs(&self) -> Vec<Arc<Run>> {
-        self.shard.runs_below("").flatten().cloned().collect()
+    /// Enforces the limits on the history as a server with only this shard does.
+    pub fn trim_history(&mut self) -> Vec<ForgottenId> {
+        let mut forgotten = Vec::new();
+        loop {
+            let now = self.unix_time().as_secs();
+            let census = Census {
+                limits: self.config.history,
+                shards: vec![self.shard.jobs_mut().census(now)],
+            };
+            let Some((_, eviction)) = census.next_eviction() else {
+                self.shard
+                    .jobs_mut()
+                    .set_ids_elsewhere(census.elsewhere().next().unwrap());
+                return forgotten;
+            };
+            forgotten.extend(
+                self.change(|shard, now, step| shard.trim_history(eviction, now, step))
+                    .0,
+            );
+        }
     }
 
     /// Lets time pass in which no server is active. Call [`restart`](Self::restart) afterwards.
@@ -393,12 +415,17 @@ impl ShardHarness {
     /// member or hold.
     fn check_numbered_records(&self) {
         let is_current = |record: &NumberedRecord| match record {
-            NumberedRecord::Run(run) => self.shard.runs_of(&run.spec.key).contains(run),
+            NumberedRecord::Run(run) => {
+                let jobs = self.shard.jobs();
+                jobs.runs_of(run.key()).contains(run) || jobs.ids_of(run.key()).any(|id| id == run)
+            }
             NumberedRecord::Freeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
             NumberedRecord::Pool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             NumberedRecord::Release(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
-            NumberedRecord::Unrun(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
-            NumberedRecord::Unrun(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
+            NumberedRecord::Unrun(skip) if skip.is_miss() => {
+                self.shard.jobs().misses().of_key(&skip.spec.key).contains(skip)
+            }
+            NumberedRecord::Unrun(skip) => self.shard.jobs().skips().of_key(&skip.spec.key).contains(skip),
             NumberedRecord::Members(_, members) => self.has_hold_or_delay(members.token),
             NumberedRecord::Unlock(_) => true,
         };
@@ -409,7 +436,11 @@ impl ShardHarness {
                 NumberedRecord::Release(..) | NumberedRecord::Members(..) | NumberedRecord::Unlock(_)
             )
         });
-        let of_jobs = self.runs().len() + self.shard.skips_below("").count() + self.shard.misses_below("").count();
+        let ids = self.runs().into_iter().filter(|run| !run.has_details).count();
+        let of_jobs = ids
+            + self.shard.jobs().runs_below("").flatten().count()
+            + self.shard.jobs().skips().with_prefix("").count()
+            + self.shard.jobs().misses().with_prefix("").count();
         let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
     }

@@ -32,13 +32,12 @@ proptest! {
         harness.change_run_limits(|limits| {
             limits.keys_max = 1;
             limits.runs_per_key_max = 2;
-            limits.ids_per_key_max = 1;
-            limits.protected_per_key_max = 1;
-            limits.protected_max = 3;
+            limits.ids_max = 3;
         });
 
         for (number, operation) in (1..).zip(&operations) {
             operation.run(&mut harness, number);
+            harness.trim_history();
             for key in harness.shard.list("", None, 10, 10, harness.now) {
                 let has_record = harness.records.outcomes.iter().any(|outcome| outcome.key == key.key);
                 prop_assert_eq!(key.pending_outcome.is_some(), has_record, "the pending outcome and its record");

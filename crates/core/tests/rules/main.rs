@@ -15,7 +15,7 @@
 //! | T9 | `revokes.rs` |
 //! | C3 | `deadlocks.rs` |
 //! | R6 | `jobs/records.rs` |
-//! | R7 | `jobs/protection.rs`, `jobs/protection_model.rs`, `jobs/workload.rs` |
+//! | R7, R8 | `jobs/protection.rs`, `jobs/protection_model.rs`, `jobs/workload.rs` |
 //! | S1, S2, S3 | `unsynced.rs` |
 
 #![expect(

@@ -67,7 +67,8 @@ impl Comparison {
             ..Model::default()
         };
         let mut harness = ShardHarness::new(config);
-        harness.set_run_limits(1_000, 3);
+        // The model knows the owner of every success, which only the details have.
+        harness.set_run_limits(1_000, 1_000);
         Self {
             harness,
             model,
@@ -183,7 +184,7 @@ impl Comparison {
                 CommandError::RequestIdRequired => "id required",
                 CommandError::QueueFull { .. } => "full",
                 CommandError::TooManyClaims { .. } => "claims",
-                CommandError::TooManyJobIds { .. } => "job ids",
+                CommandError::TooManyJobIds { .. } | CommandError::TooManyIdsOfKey { .. } => "job ids",
                 CommandError::Superseded => "superseded",
             })
         };
@@ -316,12 +317,19 @@ impl Comparison {
     }
 
     fn compare_skips(&self, key: &str) {
-        let skips = self.harness.shard.skips_of(key).iter().map(|skip| ModelSkip {
-            key: skip.spec.key.clone(),
-            owner: skip.spec.owner.clone(),
-            winner: skip.cause.winner().unwrap().owner.clone(),
-            is_done: matches!(*skip.cause, Cause::Done(_)),
-        });
+        let skips = self
+            .harness
+            .shard
+            .jobs()
+            .skips()
+            .of_key(key)
+            .iter()
+            .map(|skip| ModelSkip {
+                key: skip.spec.key.clone(),
+                owner: skip.spec.owner.clone(),
+                winner: skip.cause.winner().unwrap().owner.clone(),
+                is_done: matches!(*skip.cause, Cause::Done(_)),
+            });
         assert_eq!(
             Vec::from_iter(skips),
             self.model.latest_skips(key),

@@ -245,14 +245,17 @@ impl ExampleRunner {
             "runs" => self
                 .harness
                 .shard
+                .jobs()
                 .runs_of(key)
                 .iter()
-                .map(|run| run_text(run))
+                .map(|run| run_text(&run.unpack()))
                 .collect(),
             "skips" => self
                 .harness
                 .shard
-                .skips_of(key)
+                .jobs()
+                .skips()
+                .of_key(key)
                 .iter()
                 .map(|skip| skip_text(skip))
                 .collect(),

@@ -339,21 +339,28 @@ groups:
         annotations:
           summary: "Job {{ $labels.job_key }} is overdue"
           description: "Run `ticketlock history {{ $labels.job_key }}` to see whether it failed, was skipped or never started."
-      # Older IDs raise no alert, because every recurring job eventually reaches ids-per-key-max.
+      - alert: TicketlockJobIdsNearlyFull
+        expr: max by (job, instance) (ticketlock_protected_job_ids_ratio) >= 0.8
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is running out of room for job IDs"
+          description: "It will soon reject jobs with new IDs. Raise remembered-ids-max or lower protect-idle-ids-for."
+      # Unprotected IDs raise no alert, because recurring jobs eventually fill any limit.
       - alert: TicketlockRecentJobIdsForgotten
         expr: sum by (job, instance) (increase(ticketlock_forgotten_recent_job_ids_total[1h])) > 0
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is evicting job IDs that are less than a day old"
-          description: "Those jobs can run again. The server log names the key. Raise protected-ids-per-key-max or protected-ids-max."
+          description: "Those jobs can run again. The server log names the key. Raise remembered-ids-max."
       - alert: TicketlockJobsForgotten
         expr: sum by (job, instance) (increase(ticketlock_forgotten_job_keys_total[1h])) > 0
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is evicting records of successful jobs"
-          description: "Jobs that already succeeded can run again. Raise job-keys-max or use fewer keys."
+          description: "Jobs that already succeeded can run again. Raise remembered-ids-max or use fewer keys."
       - alert: TicketlockDeadlocks
         expr: >-
           max by (job, instance) (ticketlock_oldest_deadlock_seconds) >= 300

@@ -72,7 +72,7 @@
 {{/* Takes `resources`, and lowers each default request to a smaller limit, because Kubernetes would reject the pod. */}}
 {{- define "ticketlock.resources" -}}
 {{- $resources := deepCopy . -}}
-{{- range $name, $default := dict "cpu" "100m" "memory" "256Mi" -}}
+{{- range $name, $default := dict "cpu" "100m" "memory" "768Mi" -}}
   {{- $limit := get ($resources.limits | default dict) $name -}}
   {{- $request := get ($resources.requests | default dict) $name | toString -}}
   {{- if and $limit (eq $request $default) -}}

@@ -63,7 +63,7 @@ fn key_change(key_event: &KeyEvent) -> v1::LockEvent {
         KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
     }
 
-    let run = key_event.finished.as_ref().map(|finished| &finished.run);
+    let run = key_event.run.as_ref();
     v1::LockEvent {
         kind: kind.into(),
         key: key_event.spec.key.to_string(),
@@ -154,7 +154,7 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         token: past.token,
         waiters: 0,
         is_job: recorded.is_some(),
-        finished: None,
+        run: None,
     };
 
     let mut converted = v1::PastEvent {
@@ -168,7 +168,7 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         ..v1::PastEvent::default()
     };
     match recorded {
-        Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run)),
+        Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run.unpack())),
         Some(Recorded::Unrun(skip)) if skip.is_miss() => converted.missed = Some(jobs::skip(&skip)),
         Some(Recorded::Unrun(skip)) => converted.skipped = Some(jobs::skip(&skip)),
         None => {}

@@ -334,7 +334,7 @@ fn every_field_is_written() {
         members: vec!["a".into(), "b".into()],
         correction: Some(wire_correction()),
         days: vec![7, 6, 5],
-        is_pinned: true,
+        day_clock: Some(4),
     };
     check_round_trip(&WireChange {
         put_run: Some(Box::new(run)),

@@ -1,6 +1,6 @@
 //! Goal: compaction keeps all records, with their times.
 
-use ticketlock_core::job::Run;
+use ticketlock_core::job::{PackedRun, Run};
 use ticketlock_core::record::{ClaimRecord, HolderState, TicketEnd};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::LockSpec;
@@ -82,7 +82,7 @@ fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::
     run.number = 5;
     run.unix_seconds = 6;
     run.follows_gap = true;
-    let run = Arc::new(run);
+    let run = Arc::new(PackedRun::new(&run));
 
     for number in 0..=40 {
         header.active_time = Duration::from_secs(2 * number);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
+use ticketlock_core::job::{Correction, Job, PackedRun, Run, UnrunJob, short_time};
 use ticketlock_core::record::{NumberedRecord, Revoke, TicketRecord, TokenUnlock};
 use ticketlock_core::types::{TicketId, Token};
 
@@ -140,7 +140,7 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<NumberedRecord, Unreadable>
         correction,
         revoked,
         days,
-        is_pinned,
+        day_clock,
     } = wire;
 
     let spec = spec.ok_or_else(|| missing("spec"))?;
@@ -158,11 +158,11 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<NumberedRecord, Unreadable>
     run.members = members.into_iter().map(Into::into).collect();
     run.correction = correction.map(correction_from_wire);
     run.revoked = revoked.map(notice_from_wire).map(Arc::new);
-    for (start, stored) in run.days.0.iter_mut().zip(days) {
-        *start = stored;
+    for (start, stored) in run.days.starts.iter_mut().zip(days) {
+        *start = short_time(stored);
     }
-    run.is_pinned = is_pinned;
-    Ok(NumberedRecord::Run(Arc::new(run)))
+    run.days.clock = day_clock.unwrap_or(run.days.latest());
+    Ok(NumberedRecord::Run(Arc::new(PackedRun::new(&run))))
 }
 
 fn correction_from_wire(wire: WireCorrection) -> Arc<Correction> {

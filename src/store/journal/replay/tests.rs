@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures_util::FutureExt as _;
 use ticketlock_core::cause::Cause;
-use ticketlock_core::job::{Run, UnrunJob};
+use ticketlock_core::job::{PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, HoldRecord, HolderState, NumberedRecord, TicketEnd, TicketRecord,
     TokenUnlock,
@@ -101,7 +101,7 @@ fn random_commit(rng: &mut Rng, shard: u32, mark: u64) -> EncodedChanges {
         _ => {
             let mut run = Run::new(spec, Arc::default(), TicketEnd::default());
             run.number = number;
-            NumberedRecord::Run(Arc::new(run))
+            NumberedRecord::Run(Arc::new(PackedRun::new(&run)))
         }
     };
     EncodedChanges::new(shard, vec![change, Change::PutNumbered(record)])

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
-use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
+use ticketlock_core::job::{Correction, Job, PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{
     Change, EndReason, HolderState, NumberedRecord, Records, Revoke, TicketEnd, TicketRecord, TokenUnlock,
 };
@@ -156,7 +156,7 @@ fn records() -> Vec<NumberedRecord> {
     };
 
     vec![
-        NumberedRecord::Run(run),
+        NumberedRecord::Run(Arc::new(PackedRun::new(&run))),
         NumberedRecord::Unrun(Arc::new(skip)),
         NumberedRecord::Freeze(33, freeze()),
         NumberedRecord::Pool(34, pool()),
@@ -197,8 +197,8 @@ fn run(number: u64) -> Arc<Run> {
     run.unix_seconds = UNIX_SECONDS;
     run.follows_gap = true;
     run.is_stopped = true;
-    run.days.0 = [UNIX_SECONDS, UNIX_SECONDS - 100_000, 0];
-    run.is_pinned = true;
+    run.days.starts = [1_800_000_000, 1_799_900_000, 0];
+    run.days.clock = 1_700_000_000;
     run.members = vec!["staging".into()];
     run.correction = Some(Arc::new(correction));
     Arc::new(run)

@@ -1,58 +1,60 @@
 //! Operator corrections, which change how a key's runs affect later requests, and are preserved when the key moves to
 //! another partition (rule R5).
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::control::Notice;
-use crate::job::{Correction, Forget, Job, Run};
+use crate::job::{Correction, Forget, PackedRun, Run};
 use crate::output::Step;
-use crate::shard::Shard;
-use crate::shard::jobs::key_runs::KeyRuns;
-use crate::types::Time;
+use crate::shard::counter::Counter;
+use crate::shard::jobs::history::JobHistory;
 
-impl Shard {
-    /// Applies the correction `what` to the key's successful runs. Returns the corrected run, even if an earlier call
-    /// made the correction, or `None` if no run matches. Appends a step like [`Shard::apply`].
-    pub fn forget(
-        &mut self,
-        key: &str,
-        what: &Forget,
-        notice: Notice,
-        now: Time,
-        steps: &mut Step,
-    ) -> Option<Arc<Run>> {
-        self.add_step(now, steps, |shard, step| {
-            let correction = Correction {
-                notice,
-                unix_seconds: step.unix_seconds(),
-                ..Correction::default()
-            };
-            let runs = affected_runs(shard.runs.of_key(key), what);
-            shard.correct(&runs, what, &correction, step);
-            corrected_run(shard.runs.of_key(key), what).cloned()
-        })
+impl JobHistory {
+    /// Implements [`Shard::forget`](crate::Shard::forget).
+    pub(super) fn forget(&mut self, key: &str, what: &Forget, notice: Notice, step: &mut Step) -> Option<Run> {
+        let correction = Correction {
+            notice,
+            unix_seconds: step.unix_seconds(),
+            ..Correction::default()
+        };
+        for run in self.affected_runs(key, what) {
+            self.correct(&run, what, &correction, step);
+        }
+
+        match what {
+            Forget::Once(id) => Some(self.successes_of(key, id).max_by_key(|run| run.token)?.unpack()),
+            Forget::Above(number) => {
+                let highest = self.highest_success(key)?.unpack();
+                (lowered_sequence(&highest) == Some(*number)).then_some(highest)
+            }
+        }
     }
 
-    /// Imports runs from the partition that previously owned their keys. If this shard still has a run from before it
-    /// handed the key over, it keeps the version that skips fewer jobs, with the later of the two protections (R7).
-    /// Appends a step like [`Shard::apply`].
-    pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
-        self.add_step(now, steps, |shard, step| {
-            for run in runs {
-                let merged = match shard.runs.of_key(&run.spec.key).get(run.token) {
-                    Some(known) => merge(known, run),
-                    None => Some(Run::clone(run)),
-                };
-                if let Some(merged) = merged {
-                    shard.put_run(merged, step);
+    /// Implements [`Shard::import_runs`](crate::Shard::import_runs).
+    pub(super) fn import(&mut self, runs: &[Arc<PackedRun>], counter: &mut Counter, step: &mut Step) {
+        let mut keys_with_sequences = BTreeSet::new();
+        for run in runs {
+            let recent = self.recent.of_key(run.key()).iter().find(|own| own.token == run.token);
+            let imported = match recent.or(self.ids.version_of(run)) {
+                Some(known) => merge(known.unpack(), &run.unpack()),
+                None => {
+                    let mut renumbered = PackedRun::clone(run);
+                    renumbered.number = counter.next(step);
+                    Some(renumbered)
                 }
+            };
+            if let Some(imported) = imported {
+                self.put(imported, step);
             }
-            for key in BTreeSet::from_iter(runs.iter().map(|run| &run.spec.key)) {
-                shard.propagate_lowered_sequences(key, step);
+            if run.sequence_rank().is_some() {
+                keys_with_sequences.insert(run.key());
             }
-        });
+        }
+        for key in keys_with_sequences {
+            self.propagate_lowered_sequences(key, step);
+        }
     }
 
     /// Applies each lowered `sequence` to the key's earlier runs as well. The partition that made the correction may
@@ -60,70 +62,68 @@ impl Shard {
     fn propagate_lowered_sequences(&mut self, key: &str, step: &mut Step) {
         // A correction with a number at least as high as that of a later one has nothing left to lower.
         let mut lowest = u64::MAX;
-        for position in (0..self.runs_of(key).len()).rev() {
-            let run = &self.runs_of(key)[position];
-            if let Some(correction) = run.correction.clone()
-                && let Some(number) = lowered_sequence(run)
+        for run in self.successes(key, |run| run.is_corrected).into_iter().rev() {
+            if let Some(correction) = &run.correction
+                && let Some(number) = lowered_sequence(&run)
                 && number < lowest
             {
                 lowest = number;
                 let what = Forget::Above(number);
-                let mut earlier = affected_runs(self.runs.of_key(key), &what);
-                earlier.retain(|other| other.token < run.token);
-                self.correct(&earlier, &what, &correction, step);
+                for earlier in self.affected_runs(key, &what) {
+                    if earlier.token < run.token {
+                        self.correct(&earlier, &what, correction, step);
+                    }
+                }
             }
         }
     }
 
-    /// Persists a corrected version of each of these runs, which `what` must apply to.
-    fn correct(&mut self, runs: &[Arc<Run>], what: &Forget, correction: &Correction, step: &mut Step) {
-        for run in runs {
-            let mut job = Job::clone(&run.job);
-            match what {
-                Forget::Once(_) => job.once = None,
-                Forget::Above(number) => job.sequence = Some(*number),
-            }
+    /// Returns the successes that `what` would change.
+    fn affected_runs(&self, key: &str, what: &Forget) -> Vec<Run> {
+        self.successes(key, |run| match what {
+            Forget::Once(id) => !run.is_cleared && run.head().id == Some(id),
+            Forget::Above(number) => run.head().sequence > Some(*number),
+        })
+    }
 
-            let mut corrected = Run::clone(run);
-            corrected.job = Arc::new(job);
-            corrected.correction = Some(Arc::new(Correction {
-                requested: Arc::clone(run.requested_job()),
-                ..correction.clone()
-            }));
-            self.put_run(corrected, step);
+    /// Returns the selected successes of a key, oldest first.
+    fn successes(&self, key: &str, is_selected: impl Fn(&PackedRun) -> bool) -> Vec<Run> {
+        let all = self.recent.of_key(key).iter().chain(self.ids.of_key(key));
+        let selected = all.filter(|run| run.is_success && is_selected(run));
+        let by_token = BTreeMap::from_iter(selected.map(|run| (run.token, run)));
+        by_token.values().map(|run| run.unpack()).collect()
+    }
+
+    fn correct(&mut self, run: &Run, what: &Forget, correction: &Correction, step: &mut Step) {
+        let mut corrected = run.clone();
+        let job = Arc::make_mut(&mut corrected.job);
+        match what {
+            Forget::Once(_) => job.once = None,
+            Forget::Above(number) => job.sequence = Some(*number),
         }
+        corrected.correction = Some(Arc::new(Correction {
+            requested: Arc::clone(run.requested_job()),
+            ..correction.clone()
+        }));
+        self.put(PackedRun::new(&corrected), step);
     }
 }
 
-/// Returns the successful runs that `what` would change.
-fn affected_runs(runs: &KeyRuns, what: &Forget) -> Vec<Arc<Run>> {
-    match what {
-        Forget::Once(id) => runs.requested_as(id).filter(|run| run.has_id()).cloned().collect(),
-        Forget::Above(number) => runs.successes_above(*number).cloned().collect(),
-    }
-}
+/// Adds the corrections and the later protection of `imported` to `known`, another version of the same run. Returns
+/// `None` if that changes nothing.
+fn merge(known: Run, imported: &Run) -> Option<PackedRun> {
+    let mut merged = known.clone();
+    merged.days = known.days.max(imported.days);
 
-/// Returns the latest run that has been corrected as `what` describes.
-fn corrected_run<'a>(runs: &'a KeyRuns, what: &Forget) -> Option<&'a Arc<Run>> {
-    match what {
-        Forget::Once(id) => runs.requested_as(id).find(|run| !run.has_id()),
-        Forget::Above(number) => runs
-            .highest_success()
-            .filter(|run| lowered_sequence(run) == Some(*number)),
+    let job = Arc::make_mut(&mut merged.job);
+    job.once.take_if(|_| imported.job.once.is_none());
+    if let Some(lowered) = lowered_sequence(imported) {
+        job.sequence = Some(job.sequence.map_or(lowered, |own| own.min(lowered)));
     }
-}
-
-/// Combines two versions of the same run. Returns `None` if `imported` adds nothing to `known`.
-fn merge(known: &Run, imported: &Run) -> Option<Run> {
-    let is_corrected = is_more_permissive(&imported.job, &known.job);
-    let is_requested_later = imported.days > known.days;
-    let conditions = if is_corrected { imported } else { known };
-    let protection = if is_requested_later { imported } else { known };
-    (is_corrected || is_requested_later).then(|| Run {
-        days: protection.days,
-        is_pinned: protection.is_pinned,
-        ..conditions.clone()
-    })
+    if merged.job != known.job {
+        merged.correction.clone_from(&imported.correction);
+    }
+    (merged != known).then(|| PackedRun::new(&merged))
 }
 
 /// Returns the run's `sequence` if an operator has lowered it.
@@ -131,10 +131,4 @@ fn lowered_sequence(run: &Run) -> Option<u64> {
     run.job
         .sequence
         .filter(|_| run.job.sequence != run.requested_job().sequence)
-}
-
-/// Compares two versions of the same run's conditions. Returns true if `job` has a correction that `other` lacks.
-fn is_more_permissive(job: &Job, other: &Job) -> bool {
-    let has_cleared_id = job.once.is_none() && other.once.is_some();
-    has_cleared_id || job.sequence < other.sequence
 }

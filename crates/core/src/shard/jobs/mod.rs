@@ -1,9 +1,11 @@
 //! Jobs and their history.
 //!
-//! A *job* is a request whose result the server records.
+//! A *job* is a request whose result the server records. `waiters` and `ends` connect jobs to the lock, and call the
+//! `history` to admit a job, to check a waiter and to record an end.
 //!
-//! - **R1** The step that ends a job's hold records it as a *run*. A reentrant claim cannot overwrite a failure. Runs
-//!   have their own budget; when it is exceeded, the identity that uses the most has its oldest run evicted.
+//! - **R1** The step that ends a job's hold records it as a *run*. A reentrant claim cannot overwrite a failure. A key
+//!   keeps the *details* of its latest runs and its latest success. If too many keys have details, those of the oldest
+//!   key of the identity with the most keys are evicted.
 //! - **R2** A request with `once` is never granted while the shard retains a successful run with the same key and ID.
 //! - **R3** A request with `sequence` is rejected if one with a higher number is waiting, holds the key or has
 //!   succeeded.
@@ -12,21 +14,21 @@
 //!   corrected run, even after the key moves to another partition.
 //! - **R6** Any other job that ends without a run is recorded as a *miss*, with its cause. Misses never evict skips. A
 //!   retry replaces the miss recorded for the same request.
-//! - **R7** A successful `once` ID is *protected* until its key has been used on two later days without a request for
-//!   it, or has been idle for 35 days. R1 neither counts nor evicts a protected ID or its key. An ID that causes a skip
-//!   on a later day is also *pinned*, if it fits under the ceilings on protected IDs per key and per shard. At a
-//!   ceiling, an unpinned ID loses its protection: the oldest of the largest key of the largest identity. If pinned IDs
-//!   alone fill a ceiling, new IDs of the key are rejected; for the shard's ceiling, only if the key has at least
-//!   `ids_per_key_max` of them.
+//! - **R7** Successful `once` IDs and each key's highest sequence, which counts as an ID, outlive their details. The
+//!   server forgets none until it has more than `ids_max`, and then the one whose protection ended first. An ID is
+//!   *protected* until its key has been used on two later days without it, or has been idle for `idle_seconds`. Of
+//!   *one-off* keys, those with a single ID, only the most recently used are protected, up to 30% of `ids_max`.
+//! - **R8** A job that would add an ID is rejected if `ids_max` IDs are protected. Above 90% of that, it is rejected if
+//!   its key has many protected IDs, starting with the identity that has the most. An optional limit per key counts
+//!   only the protected IDs that were requested again on a later day.
 //! - **Q6** Among the requests for a key that set `newest`, only the most recent one stays in the queue.
 
+mod calls;
 mod corrections;
-mod fair_budget;
-mod key_runs;
-mod misses;
-mod protected_ids;
-mod protection_budget;
-pub(super) mod run_memory;
-mod runs;
-pub(super) mod skip_memory;
-mod skips;
+mod ends;
+pub(super) mod history;
+mod id_index;
+mod queries;
+mod recent_runs;
+mod unrun_jobs;
+mod waiters;

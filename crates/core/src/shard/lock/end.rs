@@ -104,16 +104,14 @@ impl Shard {
             held,
             outcome: outcome.clone(),
         };
-        self.publish(index, released, step);
 
         let end = TicketEnd {
             lasted: held,
             reason: None,
             outcome: outcome.clone(),
         };
-        if let Some(job) = self.tickets[index].job.clone() {
-            self.record_run(index, job, &end, interruption, step);
-        }
+        let run = self.record_run(index, &end, interruption, step);
+        self.publish_with_run(index, released, run, step);
 
         let key = self.tickets[index].key;
         self.update_mean_hold(key, held);
@@ -154,7 +152,6 @@ impl Shard {
             reason: reason.clone(),
             held,
         };
-        self.publish(index, lost, step);
 
         let end_reason = EndReason::Lost(reason.clone());
         // Do not remember the result if the hold expired or was disconnected while in doubt. A client that never
@@ -170,11 +167,13 @@ impl Shard {
             outcome: Outcome::default(),
         };
         // A withdrawn grant is not a run, because its client never entered the critical section.
-        if reason == LostReason::NotAcked {
+        let run = if reason == LostReason::NotAcked {
             self.record_end_without_run(index, &end, None, step);
-        } else if let Some(job) = self.tickets[index].job.clone() {
-            self.record_run(index, job, &end, Interruption::default(), step);
-        }
+            None
+        } else {
+            self.record_run(index, &end, Interruption::default(), step)
+        };
+        self.publish_with_run(index, lost, run, step);
 
         let hold = self.remove_hold(index, step);
         let note = String::from(match &reason {

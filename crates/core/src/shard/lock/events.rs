@@ -1,9 +1,11 @@
 //! Builds the events for streams and watchers, and sends periodic updates about the queue.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use core::time::Duration;
 
 use crate::command::LockRequest;
+use crate::job::Run;
 use crate::output::{Effect, Event, Granted, KeyEvent, KeyEventKind, Queued, Step, WaitReason};
 use crate::shard::Shard;
 use crate::shard::lock::indexes::ticket_list::TicketList;
@@ -39,6 +41,17 @@ impl Shard {
     /// Adds a `KeyEvent` about the ticket to the step, for the key's watchers, metrics and logs.
     #[inline]
     pub(crate) fn publish(&self, index: TicketIndex, kind: KeyEventKind, step: &mut Step) {
+        self.publish_with_run(index, kind, None, step);
+    }
+
+    #[inline]
+    pub(crate) fn publish_with_run(
+        &self,
+        index: TicketIndex,
+        kind: KeyEventKind,
+        run: Option<Arc<Run>>,
+        step: &mut Step,
+    ) {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];
         step.effects.push_back(Effect::Publish(KeyEvent {
@@ -48,7 +61,7 @@ impl Shard {
             token: ticket.token(),
             waiters: key.queue.len(),
             is_job: ticket.job.is_some(),
-            finished: None,
+            run,
         }));
     }
 

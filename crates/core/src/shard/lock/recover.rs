@@ -123,7 +123,6 @@ impl Shard {
             wait,
             hold: hold.map(|hold| Box::new(self.recover_hold(hold, record, start))),
             links: Default::default(),
-
             job: None,
             promotion: None,
             seen_in: record.seen_in,

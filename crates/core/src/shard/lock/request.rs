@@ -44,7 +44,7 @@ impl Shard {
             return Ok(None);
         }
 
-        if let Some(skipped) = self.check_job(request, step) {
+        if let Some(skipped) = self.admit_job(request, step)? {
             push_final_event(request, Event::Refused(skipped), step);
             return Ok(None);
         }
@@ -63,7 +63,6 @@ impl Shard {
         }
 
         self.check_capacity(&request.spec)?;
-        self.check_job_id(request, step)?;
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
@@ -98,9 +97,7 @@ impl Shard {
         let ticket = self.new_ticket(request, hash, number, key, step.now);
         let ticket = self.spare_tickets.boxed(ticket);
         let index = self.add_ticket(ticket);
-        if self.adopt_job(index, request.options.job.as_ref()) {
-            self.delete_earlier_miss(&request.spec, step);
-        }
+        self.start_job(index, request, step);
 
         let position = self.keys[key].queue.len();
         self.keys[key].queue.push_back(&mut self.tickets, index);
@@ -129,7 +126,6 @@ impl Shard {
             wait: Wait::new(now, request.spec.wait_timeout, self.config.away_wait),
             hold: None,
             links: Default::default(),
-
             job: None,
             promotion: None,
             seen_in: self.period,

@@ -124,7 +124,7 @@ impl Shard {
             has_pool: pool.is_some(),
             availability: self.availability(&key, now),
             freeze: self.freeze_of(&key).cloned(),
-            jobs: self.job_record(&key),
+            jobs: self.jobs.summary(&key),
             key,
             ..KeyView::default()
         }

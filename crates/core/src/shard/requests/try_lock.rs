@@ -23,7 +23,7 @@ impl Shard {
         if self.find_end(identity).is_some() {
             return Ok(TryReply::Refused(Refused::new(RefusedReason::NotHeld)));
         }
-        if let Some(skipped) = self.check_job(request, step) {
+        if let Some(skipped) = self.admit_job(request, step)? {
             return Ok(TryReply::Refused(skipped));
         }
 
@@ -36,7 +36,6 @@ impl Shard {
         }
 
         self.check_capacity(&request.spec)?;
-        self.check_job_id(request, step)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             self.record_busy(request, step);
             return Ok(TryReply::Refused(self.would_wait(request, Some(obstacle))));

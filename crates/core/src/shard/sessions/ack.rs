@@ -1,8 +1,8 @@
 //! Tracks grant acknowledgments: which grants need an ack, and whether a hold's ack is still pending (rules G3, G8, G9,
 //! G10).
 //!
-//! [`Ack::for_grant`] implements the table in the [rules](crate::shard) row by row. `rules/ack_conditions.rs` evaluates
-//! the table's conditions, and `rules/hold_end.rs` computes when a pending grant is withdrawn.
+//! [`Ack::for_grant`] implements the table in the [rules](super) row by row. `ack_conditions.rs` evaluates
+//! the table's conditions, and `lock/hold_end.rs` computes when a pending grant is withdrawn.
 
 use crate::types::Time;
 

@@ -67,7 +67,7 @@ fn a_lowered_number_also_lowers_the_runs_that_stayed_behind() {
     forget(&mut second, Forget::Above(5));
     run(&mut second, "k", sequence(7));
     hand_over(&second, &mut first);
-    let numbers = Vec::from_iter(first.runs().iter().map(|run| run.job.sequence.unwrap()));
+    let numbers = Vec::from_iter(first.runs().iter().map(|run| run.head().sequence.unwrap()));
     assert_eq!(numbers, [5, 5, 7]);
     assert!(!run(&mut first, "k", sequence(6)));
     assert!(run(&mut first, "k", sequence(8)));

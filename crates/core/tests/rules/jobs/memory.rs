@@ -4,19 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::job::{Job, RunLimits};
+use ticketlock_core::job::{HistoryLimits, Job};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{LockSpec, OutcomeStatus};
 
-use super::{once, run, run_as};
+use super::{once, run, run_as, sequence};
 use crate::harness::ShardHarness;
 
-/// Returns a shard that keeps one latest run of each key and protects no IDs, and whose owners have identities.
-fn harness_with(change: impl FnOnce(&mut RunLimits)) -> ShardHarness {
+/// Returns a shard that keeps one latest run of each key, and whose owners have identities.
+fn harness_with(change: impl FnOnce(&mut HistoryLimits)) -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
     harness.change_run_limits(|limits| {
         limits.runs_per_key_max = 1;
-        limits.protected_max = 0;
         limits.has_identities = true;
         change(limits);
     });
@@ -28,95 +27,17 @@ fn run_for(harness: &mut ShardHarness, identity: &str, key: &str, id: usize) -> 
     run_as(harness, spec, once(&id.to_string()), OutcomeStatus::Success)
 }
 
-fn ids_of(harness: &ShardHarness, key: &str) -> Vec<usize> {
-    let ids = harness
-        .shard
-        .runs_of(key)
-        .iter()
-        .filter_map(|run| run.job.once.as_ref());
-    ids.map(|id| id.parse().unwrap()).collect()
-}
-
 fn keys_of(harness: &ShardHarness) -> Vec<String> {
     harness
         .shard
+        .jobs()
         .runs_below("")
-        .map(|runs| runs[0].spec.key.to_string())
+        .map(|runs| runs[0].key().to_owned())
         .collect()
 }
 
 fn has_gap(harness: &ShardHarness, key: &str) -> bool {
-    harness.shard.runs_of(key).iter().any(|run| run.follows_gap)
-}
-
-fn forgotten_ids(harness: &ShardHarness) -> usize {
-    harness
-        .finished_runs()
-        .map(|finished| finished.forgotten_ids.len())
-        .sum()
-}
-
-#[test]
-fn a_key_remembers_a_thousand_unprotected_ids() {
-    let mut harness = ShardHarness::new(Config::default());
-    harness.change_run_limits(|limits| limits.protected_max = 0);
-    for id in 0..1_000 {
-        assert!(run(&mut harness, "k", once(&id.to_string())));
-    }
-    harness.restart();
-    assert!(!run(&mut harness, "k", once("0")));
-    assert!(!has_gap(&harness, "k"));
-
-    assert!(run(&mut harness, "k", once("1000")));
-    assert_eq!(ids_of(&harness, "k"), Vec::from_iter(1..=1_000));
-    assert_eq!(harness.shard.job_record("k").ids, 1_000);
-    assert_eq!(forgotten_ids(&harness), 1);
-    assert!(has_gap(&harness, "k"));
-}
-
-#[test]
-fn failures_push_out_no_ids() {
-    let mut harness = harness_with(|limits| limits.ids_per_key_max = 3);
-    for id in 0..3 {
-        run_for(&mut harness, "ann", "k", id);
-    }
-    for _ in 0..5 {
-        run_as(
-            &mut harness,
-            LockSpec::exclusive("k", "o"),
-            once("9"),
-            OutcomeStatus::Failure,
-        );
-    }
-    assert_eq!(ids_of(&harness, "k"), [0, 1, 2, 9]);
-    assert_eq!(forgotten_ids(&harness), 0);
-}
-
-#[test]
-fn the_oldest_ids_of_all_keys_make_room() {
-    let mut harness = harness_with(|limits| limits.ids_max = 3);
-    for id in 0..8 {
-        run_for(&mut harness, "ann", ["even", "odd"][id % 2], id);
-    }
-    assert_eq!(ids_of(&harness, "even"), [4, 6]);
-    assert_eq!(ids_of(&harness, "odd"), [3, 5, 7]);
-    assert_eq!(forgotten_ids(&harness), 3);
-    assert!(has_gap(&harness, "even") && has_gap(&harness, "odd"));
-}
-
-#[test]
-fn the_identity_with_the_most_ids_makes_room() {
-    let mut harness = harness_with(|limits| limits.ids_max = 6);
-    for id in 0..3 {
-        run_for(&mut harness, "ann", "few", id);
-    }
-    harness.restart();
-    for id in 0..20 {
-        run_for(&mut harness, "bob", "many", id);
-    }
-    assert_eq!(ids_of(&harness, "few"), [0, 1, 2]);
-    assert_eq!(ids_of(&harness, "many"), [15, 16, 17, 18, 19]);
-    assert!(!has_gap(&harness, "few"));
+    harness.shard.jobs().runs_of(key).iter().any(|run| run.follows_gap)
 }
 
 #[test]
@@ -134,8 +55,7 @@ fn the_identity_with_the_most_keys_makes_room() {
             run_for(&mut harness, "bob", &format!("bob-{id}"), id);
         }
         assert_eq!(keys_of(&harness), expected);
-        let forgotten = harness.finished_runs().flat_map(|finished| &finished.forgotten_keys);
-        assert_eq!(forgotten.count(), 7);
+        assert!((0..10).all(|id| !run_for(&mut harness, "bob", &format!("bob-{id}"), id)));
     }
 }
 
@@ -149,8 +69,6 @@ fn only_a_forgotten_run_leaves_a_gap() {
     run(&mut harness, "k", Job::default());
     harness.restart();
     assert!(has_gap(&harness, "k"));
-    let published = harness.finished_runs().last().map(|finished| &finished.run);
-    assert_eq!(published, harness.shard.runs_of("k").last());
 }
 
 #[test]
@@ -180,31 +98,65 @@ fn skips_have_limits_of_their_own() {
     }
     harness.restart();
     assert_eq!(harness.runs(), runs);
-    assert_eq!(harness.shard.job_record("first").skips, 5);
-    assert_eq!(harness.shard.job_record("second").skips, 10);
-    assert!(!harness.shard.may_have_forgotten_keys());
-}
-
-#[test]
-fn the_memory_follows_a_lower_limit() {
-    let mut harness = harness_with(|_| {});
-    for number in 0..100 {
-        if number == 40 {
-            harness.set_run_limits(10, 1);
-        }
-        run(&mut harness, &number.to_string(), once("monday"));
-    }
-    assert_eq!(harness.runs().len(), 10);
-    assert!(harness.shard.may_have_forgotten_keys());
+    assert_eq!(harness.shard.jobs().summary("first").skips, 5);
+    assert_eq!(harness.shard.jobs().summary("second").skips, 10);
+    assert!(!harness.shard.jobs().may_have_forgotten_keys());
 }
 
 #[test]
 fn each_shard_has_room_for_its_share_of_the_keys() {
     for shards in [1, 32, 1_024] {
-        let (limits, mut keys) = (RunLimits::default(), vec![0; shards as usize]);
+        let (limits, mut keys) = (HistoryLimits::default(), vec![0; shards as usize]);
         for number in 0..limits.keys_max {
             keys[ShardCount::new(shards).unwrap().shard_of(&format!("jobs/{number}")) as usize] += 1;
         }
         assert!(keys.into_iter().max() <= Some(limits.for_one_of(shards as usize).keys_max));
     }
+}
+
+#[test]
+fn the_store_follows_lower_limits_without_new_jobs() {
+    let mut harness = harness_with(|limits| limits.runs_per_key_max = 10);
+    for number in 0..300 {
+        run(&mut harness, &(number % 30).to_string(), Job::default());
+    }
+    harness.set_run_limits(10, 2);
+    harness.trim_history();
+    assert_eq!(harness.runs().len(), 20);
+    assert!(harness.shard.jobs().may_have_forgotten_keys() && has_gap(&harness, "29"));
+}
+
+#[test]
+fn ids_and_the_highest_sequence_outlive_their_details() {
+    let mut harness = harness_with(|limits| limits.keys_max = 1);
+    run(&mut harness, "import", once("monday"));
+    let succeeded = harness.unix_time().as_secs();
+    for number in 1..=5 {
+        run(&mut harness, "deploy", sequence(number));
+    }
+    run(&mut harness, "other", once("monday"));
+    harness.restart();
+    assert_eq!((keys_of(&harness), harness.runs().len()), (vec!["other".to_owned()], 3));
+
+    assert!(!run(&mut harness, "import", once("monday")));
+    let skip = harness.shard.jobs().summary("import").latest_skip.unwrap();
+    assert_eq!(skip.cause.winner().unwrap().unix_seconds, succeeded);
+    assert!(!run(&mut harness, "deploy", sequence(4)));
+    assert!(run(&mut harness, "deploy", sequence(6)));
+}
+
+#[test]
+fn a_key_with_details_keeps_its_latest_success() {
+    let mut harness = harness_with(|_| {});
+    run(&mut harness, "k", Job::default());
+    for _ in 0..5 {
+        run_as(
+            &mut harness,
+            LockSpec::exclusive("k", "o"),
+            Job::default(),
+            OutcomeStatus::Failure,
+        );
+    }
+    let results = harness.shard.jobs().runs_of("k").iter().map(|run| run.is_success);
+    assert_eq!(Vec::from_iter(results), [true, false]);
 }

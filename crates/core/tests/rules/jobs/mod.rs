@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Unlock};
-use ticketlock_core::job::{Job, Run};
+use ticketlock_core::job::Job;
 use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, StreamKind};
 
 use crate::harness::{ShardHarness, request};
@@ -94,7 +94,7 @@ fn imported_runs_count_once() {
     let [mut source, mut target] = [(); 2].map(|()| ShardHarness::new(Config::default()));
     lock_once(&mut source, "k", "monday");
     succeed(&mut source);
-    let runs: Vec<Arc<Run>> = source.runs();
+    let runs = source.runs();
     target.import_runs(&runs);
     target.import_runs(&runs);
     target.restart();
@@ -111,8 +111,8 @@ fn a_stopped_run_is_neither_a_success_nor_a_failure() {
         unlock.is_stopped = true;
         harness.apply(Command::Unlock(unlock));
         let run = &harness.runs()[0];
-        assert!(!run.has_finished_its_work() && !run.is_failure());
-        assert_eq!(run.end.outcome.status, status);
-        assert_eq!(harness.shard.job_record("k").latest_success, None);
+        assert!(!run.has_finished_its_work() && !run.is_failure);
+        assert_eq!(run.unpack().end.outcome.status, status);
+        assert_eq!(harness.shard.jobs().summary("k").latest_success, None);
     }
 }

@@ -1,4 +1,4 @@
-//! Goal: an ID that clients still request is not evicted, and recurring jobs and new keys are never rejected (R7).
+//! Goal: an ID that clients still request is not evicted, and recurring jobs and new keys are not rejected for a flood (R7, R8).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,23 +6,21 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, CommandError, Reply, TryReply};
-use ticketlock_core::job::{DaysOfUse, Forget, RunLimits};
+use ticketlock_core::job::{DaysOfUse, HistoryLimits};
 use ticketlock_core::record::NumberedRecord;
 use ticketlock_core::types::{LockSpec, OutcomeStatus};
 
 use super::{once, run_as, succeed};
-use crate::control::Control;
 use crate::harness::{ShardHarness, request};
 
 pub const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Returns a shard whose ordinary limits retain only the latest run of each of two keys.
-pub fn harness_with(change: impl FnOnce(&mut RunLimits)) -> ShardHarness {
+/// Returns a shard that keeps the details of only the latest run of each of two keys.
+pub fn harness_with(change: impl FnOnce(&mut HistoryLimits)) -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
     harness.change_run_limits(|limits| {
         limits.keys_max = 2;
         limits.runs_per_key_max = 1;
-        limits.ids_per_key_max = 1;
         limits.has_identities = true;
         change(limits);
     });
@@ -40,6 +38,7 @@ pub fn try_job(harness: &mut ShardHarness, key: &str, id: usize) -> Result<bool,
     if is_granted {
         succeed(harness);
     }
+    harness.trim_history();
     Ok(is_granted)
 }
 
@@ -54,11 +53,22 @@ fn restart_after(harness: &mut ShardHarness, time: Duration) {
 }
 
 fn id_count(harness: &ShardHarness, key: &str) -> usize {
-    harness.shard.job_record(key).ids
+    harness.shard.jobs().summary(key).ids
+}
+
+fn protected(harness: &mut ShardHarness) -> usize {
+    let now = harness.unix_time().as_secs();
+    let ids = harness.shard.jobs_mut().census(now).ids;
+    ids.recurring + ids.one_offs
+}
+
+/// Requests new IDs until one is rejected, and returns how many ran.
+fn flood(harness: &mut ShardHarness, key: &str) -> usize {
+    (0..).take_while(|&id| try_job(harness, key, id).is_ok()).count()
 }
 
 #[test]
-fn passes_over_more_ids_than_the_ordinary_limit_run_each_once() {
+fn passes_run_each_id_once() {
     let mut harness = harness_with(|_| {});
     assert_eq!(pass(&mut harness, "k", 0..20), 20);
     for (day, pause) in (1..).zip([0, 1, 1, 3, 7, 34, 1]) {
@@ -76,11 +86,11 @@ fn protection_ends_after_two_days_of_use_without_a_request() {
         restart_after(&mut harness, DAY);
         pass(&mut harness, "k", 10 + day..11 + day);
     }
-    assert_eq!(id_count(&harness, "k"), 12);
+    assert_eq!(protected(&mut harness), 12);
 
     restart_after(&mut harness, DAY);
     pass(&mut harness, "k", 20..30);
-    assert_eq!(id_count(&harness, "k"), 13);
+    assert_eq!(protected(&mut harness), 12);
 }
 
 /// The pass of each day only writes skips, and moves all requested IDs to that day.
@@ -94,7 +104,7 @@ fn days_with_only_skips_count_after_a_restart() {
     }
     harness.restart();
     pass(&mut harness, "k", 20..30);
-    assert_eq!(id_count(&harness, "k"), 13);
+    assert_eq!(protected(&mut harness), 12);
     assert_eq!(pass(&mut harness, "k", 0..2), 0);
 }
 
@@ -107,75 +117,23 @@ fn passes_that_fail_at_their_first_job_end_no_protection() {
         let spec = LockSpec::exclusive("k", "o");
         run_as(&mut harness, spec, once("10"), OutcomeStatus::Failure);
     }
-    assert_eq!(pass(&mut harness, "k", 0..11), 1);
-}
-
-#[test]
-fn an_idle_key_is_protected_for_35_days() {
-    let mut harness = harness_with(|limits| limits.ids_max = 0);
-    pass(&mut harness, "idle", 0..5);
-    for day in 1..=40 {
-        harness.wall_clock += DAY;
-        pass(&mut harness, &format!("other-{day}"), 0..1);
-        assert_eq!(id_count(&harness, "idle") == 5, day < 35, "day {day}");
-    }
-    assert_eq!(id_count(&harness, "idle"), 0);
+    assert_eq!(protected(&mut harness), 10);
 }
 
 #[test]
 fn a_key_that_is_full_of_requested_ids_rejects_new_ones_until_they_expire() {
-    let mut harness = harness_with(|limits| limits.protected_per_key_max = 5);
+    let mut harness = harness_with(|limits| limits.repeated_ids_per_key_max = Some(5));
     pass(&mut harness, "k", 0..5);
     restart_after(&mut harness, DAY);
     assert_eq!(pass(&mut harness, "k", 0..5), 0);
 
-    let refusal = CommandError::TooManyJobIds {
-        pinned: 5,
-        is_key_full: true,
-    };
+    let refusal = CommandError::TooManyIdsOfKey { limit: 5 };
     for _ in 0..3 {
         assert_eq!(try_job(&mut harness, "k", 5), Err(refusal));
         assert_eq!(id_count(&harness, "k"), 5);
         restart_after(&mut harness, DAY);
     }
     assert_eq!(try_job(&mut harness, "k", 5), Ok(true));
-}
-
-#[test]
-fn a_full_shard_rejects_only_keys_with_many_requested_ids() {
-    let mut harness = harness_with(|limits| {
-        limits.protected_max = 11;
-        limits.ids_per_key_max = 4;
-    });
-    pass(&mut harness, "large", 0..10);
-    for day in 0..10 {
-        restart_after(&mut harness, DAY);
-        assert_eq!(pass(&mut harness, "large", 0..10), 0);
-        let refusal = CommandError::TooManyJobIds {
-            pinned: 10,
-            is_key_full: false,
-        };
-        assert_eq!(try_job(&mut harness, "large", 10), Err(refusal));
-        assert_eq!(pass(&mut harness, "daily", day..day + 2), 1 + usize::from(day == 0));
-        assert_eq!(pass(&mut harness, &format!("new-{day}"), 0..1), 1);
-    }
-}
-
-#[test]
-fn the_largest_identity_loses_protection_first() {
-    let mut harness = harness_with(|limits| {
-        limits.protected_max = 24;
-        limits.ids_max = 0;
-    });
-    for id in 0..8 {
-        harness.wall_clock += Duration::from_secs(60);
-        pass(&mut harness, "ann/k", id..id + 1);
-    }
-    for key in 0..4 {
-        pass(&mut harness, &format!("bob/{key}"), 0..6);
-    }
-    assert_eq!(pass(&mut harness, "ann/k", 0..8), 0);
-    assert!(id_count(&harness, "bob/0") < 6);
 }
 
 #[test]
@@ -186,17 +144,6 @@ fn passes_over_many_keys_run_each_once() {
         assert_eq!(ran.sum::<usize>(), expected);
         restart_after(&mut harness, DAY);
     }
-}
-
-#[test]
-fn an_operator_can_clear_a_pinned_id_to_make_room() {
-    let mut harness = harness_with(|limits| limits.protected_per_key_max = 3);
-    pass(&mut harness, "k", 0..3);
-    restart_after(&mut harness, DAY);
-    pass(&mut harness, "k", 0..3);
-    Control::Forget("k".into(), Forget::Once("1".into())).run(&mut harness);
-    harness.restart();
-    assert_eq!(pass(&mut harness, "k", 0..3), 1);
 }
 
 /// The first partition still has its own, outdated copies when the key comes back.
@@ -214,7 +161,7 @@ fn protection_moves_with_the_key() {
     first.wall_clock = second.wall_clock;
     first.shard.continue_after(second.shard.last_number());
     first.import_runs(&second.runs());
-    assert_eq!(pass(&mut first, "k", 20..30), 10);
+    assert_eq!(protected(&mut first), 15);
     assert_eq!(pass(&mut first, "k", 0..15), 0);
 }
 
@@ -233,5 +180,76 @@ fn ids_without_days_are_protected_until_the_first_passes() {
     }
     restart_after(&mut harness, 7 * DAY);
     assert_eq!(pass(&mut harness, "k", 10..20), 10);
+    assert_eq!(protected(&mut harness), 20);
+}
+
+#[test]
+fn an_idle_key_is_protected_for_35_days_but_remembered_until_the_server_is_full() {
+    let mut harness = harness_with(|limits| limits.ids_max = 20);
+    pass(&mut harness, "idle", 0..5);
+    for day in 1..=40 {
+        harness.wall_clock += DAY;
+        assert_eq!(protected(&mut harness) == 5, day < 35, "day {day}");
+    }
+    pass(&mut harness, "other", 0..15);
+    assert_eq!(id_count(&harness, "idle"), 5);
+    pass(&mut harness, "other", 15..17);
+    assert_eq!((id_count(&harness, "idle"), id_count(&harness, "other")), (3, 17));
+}
+
+#[test]
+fn a_flood_does_not_stop_small_keys() {
+    let mut harness = harness_with(|limits| {
+        limits.ids_max = 200;
+        limits.has_identities = false;
+    });
+    assert_eq!(flood(&mut harness, "flood"), 180);
+    harness.restart();
+    assert_eq!(pass(&mut harness, "cron", 0..2), 2);
+    assert_eq!(pass(&mut harness, "flood", 0..180), 0);
+}
+
+#[test]
+fn the_largest_identity_is_rejected_first() {
+    let mut harness = harness_with(|limits| limits.ids_max = 200);
+    pass(&mut harness, "ann/k", 0..50);
+    assert_eq!(flood(&mut harness, "bob/k"), 130);
+    assert_eq!(pass(&mut harness, "ann/k", 0..60), 10);
+}
+
+#[test]
+fn a_lower_limit_forgets_no_protected_id() {
+    let mut harness = harness_with(|_| {});
+    pass(&mut harness, "k", 0..30);
+    harness.change_run_limits(|limits| limits.ids_max = 10);
+    assert!(harness.trim_history().is_empty());
+    assert!(try_job(&mut harness, "new", 0).is_err());
+    assert_eq!(pass(&mut harness, "k", 0..30), 0);
+}
+
+#[test]
+fn one_off_keys_displace_each_other_instead_of_being_rejected() {
+    let mut harness = harness_with(|limits| limits.ids_max = 20);
+    pass(&mut harness, "k", 0..10);
+    for key in 0..50 {
+        harness.wall_clock += Duration::from_secs(1);
+        assert_eq!(pass(&mut harness, &format!("order-{key}"), 0..1), 1);
+    }
+    let remembered = (0..50).filter(|key| id_count(&harness, &format!("order-{key}")) == 1);
+    assert_eq!(Vec::from_iter(remembered), Vec::from_iter(40..50));
     assert_eq!(pass(&mut harness, "k", 0..10), 0);
+}
+
+#[test]
+fn jobs_are_accepted_again_after_a_clock_that_was_a_year_ahead() {
+    let mut harness = harness_with(|limits| limits.ids_max = 20);
+    restart_after(&mut harness, 365 * DAY);
+    pass(&mut harness, "daily", 0..2);
+    flood(&mut harness, "flood");
+    harness.wall_clock -= 365 * DAY;
+    for day in 1..30 {
+        restart_after(&mut harness, DAY);
+        assert_eq!(pass(&mut harness, "daily", 2 * day..2 * day + 2), 2);
+    }
+    assert_eq!(protected(&mut harness), 6);
 }

@@ -23,10 +23,16 @@ fn waiter(wait: Duration) -> LockSpec {
 }
 
 fn reasons(harness: &ShardHarness) -> Vec<EndReason> {
-    let reasons = harness.shard.misses_of("k").iter().map(|skip| match &*skip.cause {
-        Cause::Missed(miss) => miss.reason.clone(),
-        cause => panic!("{cause:?} is no miss"),
-    });
+    let reasons = harness
+        .shard
+        .jobs()
+        .misses()
+        .of_key("k")
+        .iter()
+        .map(|skip| match &*skip.cause {
+            Cause::Missed(miss) => miss.reason.clone(),
+            cause => panic!("{cause:?} is no miss"),
+        });
     reasons.collect()
 }
 
@@ -45,8 +51,8 @@ fn a_miss_is_recorded_once_and_is_no_run() {
         }
 
         assert_eq!(reasons(&harness), [EndReason::Refused(reason)]);
-        assert_eq!(*harness.shard.misses_of("k")[0].job, once("tuesday"));
-        assert!(harness.runs().is_empty() && harness.shard.skips_of("k").is_empty());
+        assert_eq!(*harness.shard.jobs().misses().of_key("k")[0].job, once("tuesday"));
+        assert!(harness.runs().is_empty() && harness.shard.jobs().skips().of_key("k").is_empty());
     }
 }
 
@@ -75,11 +81,14 @@ fn misses_only_push_out_misses() {
             ..waiter(Duration::ZERO)
         };
         lock(&mut harness, spec, Some(Job::default()));
-        let misses = harness.shard.misses_of("k");
+        let misses = harness.shard.jobs().misses().of_key("k");
         assert_eq!(misses.len(), count.min(10));
-        assert_eq!(harness.shard.skips_forgotten_until(misses.iter()).is_some(), count > 10);
+        assert_eq!(
+            harness.shard.jobs().skips_forgotten_until(misses.iter()).is_some(),
+            count > 10
+        );
     }
-    assert_eq!(harness.shard.skips_of("k").len(), 1);
+    assert_eq!(harness.shard.jobs().skips().of_key("k").len(), 1);
 }
 
 #[test]
@@ -98,7 +107,7 @@ fn a_run_names_the_revoke_that_has_stopped_it() {
         unlock.is_stopped_by_revoke = stated;
         harness.apply(Command::Unlock(unlock));
 
-        let run = &harness.runs()[0];
+        let run = harness.runs()[0].unpack();
         assert_eq!(run.revoked.is_some(), is_revoked, "{status:?} {stated:?}");
         assert_eq!(run.end.outcome.status, status);
     }

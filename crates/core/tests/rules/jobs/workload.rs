@@ -1,221 +1,231 @@
-//! Goal: with the default limits and a restart every day, passes over 5,000 names run each name once, and the jobs
-//! beside them are never rejected (R7).
+//! Goal: with a restart every day, passes over a list of names run each name once, and no job beside them is rejected
+//! (R7, R8).
 //!
-//! The other jobs are 300 with the minute as their ID, one that runs every 10 s, and two one-off keys a second. Shards
-//! are independent, so each test simulates one: the shard with the most of those jobs, where the pass has the least
-//! room. It does not use `ShardHarness`, whose checks after each step would take too long.
+//! A test simulates a server with 32 shards. A busy one is first filled by 100 jobs with an ID per minute and 500 hourly
+//! jobs. `ShardHarness` is not used, because its checks after each step would take too long.
 //!
-//! By default, a test covers eight days with a tenth of the names, jobs and limits. With `TICKETLOCK_TEST_ALL_JOBS`, it
-//! covers six weeks at full size, which takes minutes without `--release`.
+//! By default, the limit, the names and the rates are divided by 200. With `TICKETLOCK_TEST_ALL_JOBS`, they have their full
+//! size, which needs `--release`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use ticketlock_core::command::{Command, Reply, TryReply, Unlock};
-use ticketlock_core::job::RunLimits;
-use ticketlock_core::record::{Change, Records};
+use ticketlock_core::job::{Census, HistoryLimits};
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{LockSpec, Outcome, OutcomeStatus, Time};
-use ticketlock_core::{Config, Recovery, Shard};
+use ticketlock_core::types::{LockSpec, OutcomeStatus, Time};
+use ticketlock_core::{Config, Recovery, Shard, Step};
 
 use super::once;
-use crate::harness::request;
+use crate::harness::{request, step_at};
 use crate::stored_records::StoredRecords;
 
-const SHARDS: u32 = 32;
+const SHARDS: usize = 32;
 const DAY: u64 = 24 * 60 * 60;
-/// A Monday at 00:00 UTC.
 const START: u64 = 1_799_020_800;
-const FIRST_NAMES: usize = 5_000;
-const NEW_NAMES: usize = 50;
-/// A pass requests one name per second from this time of day on, so it crosses midnight.
-const PASS_START: u64 = DAY - 5 * 60;
+/// The day by which the recurring jobs have filled the server.
+const FULL: u64 = 7;
 
-/// A shard and what a store would keep for it.
-struct StoredShard {
-    shard: Shard,
-    limits: RunLimits,
-    records: StoredRecords,
+struct Server {
+    limits: HistoryLimits,
+    shards: Vec<Shard>,
+    records: Vec<StoredRecords>,
     unix_seconds: u64,
-    /// How often the record of a run was written again.
-    rewrites: usize,
 }
 
-impl StoredShard {
-    fn new(divisor: usize) -> Self {
-        let mut limits = RunLimits::default().for_one_of(SHARDS as usize);
-        limits.keys_max /= divisor;
-        limits.ids_per_key_max /= divisor;
-        limits.ids_max /= divisor;
-        limits.protected_per_key_max /= divisor;
-        limits.protected_max /= divisor;
-        Self {
-            shard: Shard::recover(Config::default(), Records::default(), Recovery::at(Time::default())),
-            limits,
-            records: StoredRecords::default(),
-            unix_seconds: START,
-            rewrites: 0,
-        }
-    }
-
-    fn now(&self) -> Time {
-        Time::default().after(Duration::from_secs(self.unix_seconds - START))
-    }
-
+impl Server {
     fn restart(&mut self) {
-        self.shard.check_invariants();
-        let config = Config {
-            run_limits: self.limits,
-            ..Config::default()
+        let recover = |records: &StoredRecords| {
+            let config = Config {
+                history: self.limits,
+                ..Config::default()
+            };
+            let recovery = Recovery {
+                unix_time: std::time::Duration::from_secs(self.unix_seconds),
+                ..Recovery::at(Time::default())
+            };
+            Shard::recover(config, records.load(), recovery)
         };
-        let recovery = Recovery {
-            unix_time: Duration::from_secs(self.unix_seconds),
-            ..Recovery::at(self.now())
-        };
-        self.shard = Shard::recover(config, self.records.load(), recovery);
+        self.shards = self.records.iter().map(recover).collect();
     }
 
-    fn apply(&mut self, command: Command) -> Reply {
-        let mut step = crate::harness::step_at(self.unix_seconds);
-        let now = self.now();
-        let reply = self.shard.apply(command, now, &mut step);
-
+    fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Shard, &mut Step) -> T) -> T {
+        let mut step = step_at(self.unix_seconds);
+        let result = change(&mut self.shards[index], &mut step);
         for change in step.take_changes(step.changes.len()) {
-            if let Change::PutNumbered(record) = &change {
-                self.rewrites += usize::from(self.records.numbered.contains_key(&record.number()));
-            }
-            self.records.apply(change);
+            self.records[index].apply(change);
         }
-        self.shard.release_step(&mut step, || now, drop);
-        reply
+        self.shards[index].release_step(&mut step, Time::default, drop);
+        result
+    }
+
+    /// Evicts what exceeds the limit, and returns the number of IDs.
+    fn trim(&mut self) -> usize {
+        let now = self.unix_seconds;
+        let mut census = Census {
+            limits: self.limits,
+            shards: self
+                .shards
+                .iter_mut()
+                .map(|shard| shard.jobs_mut().census(now))
+                .collect(),
+        };
+        while let Some((index, eviction)) = census.next_eviction() {
+            self.change(index, |shard, step| shard.trim_history(eviction, Time::default(), step));
+            census.shards[index] = self.shards[index].jobs_mut().census(now);
+        }
+        for (shard, elsewhere) in self.shards.iter_mut().zip(census.elsewhere()) {
+            shard.jobs_mut().set_ids_elsewhere(elsewhere);
+        }
+        census.ids().total
     }
 
     /// Requests a job and lets it succeed. Returns false if it was skipped, and panics if it is rejected.
     fn run(&mut self, key: &str, id: &str) -> bool {
+        let index = ShardCount::new(SHARDS as u32).unwrap().shard_of(key) as usize;
+        let mut apply = |command| self.change(index, |shard, step| shard.apply(command, Time::default(), step));
         let mut lock = request(LockSpec::exclusive(key, "o"));
-        lock.options.job = Some(Arc::new(once(id)));
-        let granted = match self.apply(Command::TryLock(lock)) {
-            Reply::TryLock(Ok(TryReply::Granted(granted))) => granted,
-            Reply::TryLock(Ok(_)) => return false,
-            other => panic!("job {id} of {key} was rejected: {other:?}"),
-        };
-        let unlock = Unlock {
+        let mut unlock = Unlock {
             key: key.into(),
             owner: "o".into(),
-            token: Some(granted.token),
-            outcome: Outcome {
-                status: OutcomeStatus::Success,
-                note: String::new(),
-            },
             ..Unlock::default()
         };
-        self.apply(Command::Unlock(unlock));
+        lock.options.job = Some(Arc::new(once(id)));
+        match apply(Command::TryLock(lock)) {
+            Reply::TryLock(Ok(TryReply::Granted(granted))) => unlock.token = Some(granted.token),
+            Reply::TryLock(Ok(_)) => return false,
+            other => panic!("job {id} of {key} was rejected: {other:?}"),
+        }
+        unlock.outcome.status = OutcomeStatus::Success;
+        apply(Command::Unlock(unlock));
         true
     }
 }
 
-/// The passes over a growing list of names.
+/// Passes over a growing list of names, in random order.
 struct Importer {
+    name: String,
     has_run: Vec<bool>,
-    new_names: usize,
-    /// The names that the current pass has yet to request.
-    pending: Vec<usize>,
-    requests: usize,
-    random: TestRng,
+    period_days: u64,
+    has_key_per_name: bool,
+    /// On three days, the pass requests only its first two names.
+    stops_early: bool,
 }
 
 impl Importer {
-    fn new(divisor: usize) -> Self {
-        Self {
-            has_run: vec![false; (FIRST_NAMES - NEW_NAMES) / divisor],
-            new_names: NEW_NAMES / divisor,
-            pending: Vec::new(),
-            requests: 0,
-            random: TestRng::deterministic_rng(RngAlgorithm::XorShift),
+    fn pass(&mut self, server: &mut Server, day: u64, random: &mut TestRng) {
+        self.has_run.extend(vec![false; self.has_run.len().div_ceil(500)]);
+        let mut pending = Vec::from_iter(0..self.has_run.len());
+        if self.stops_early && (12..15).contains(&day) {
+            pending.truncate(2);
         }
-    }
-
-    fn start_pass(&mut self) {
-        self.has_run.extend(vec![false; self.new_names]);
-        self.pending.extend(0..self.has_run.len());
-    }
-
-    fn request_next(&mut self, shard: &mut StoredShard) {
-        if self.pending.is_empty() {
-            return;
+        while !pending.is_empty() {
+            let name = pending.swap_remove(random.next_u32() as usize % pending.len());
+            let has_run = match self.has_key_per_name {
+                true => server.run(&format!("{}/{name}", self.name), "done"),
+                false => server.run(&self.name, &format!("file-{name}.csv")),
+            };
+            assert_eq!(
+                has_run, !self.has_run[name],
+                "whether {} runs name {name} on day {day}",
+                self.name
+            );
+            self.has_run[name] = true;
         }
-        let position = self.random.next_u32() as usize % self.pending.len();
-        let name = self.pending.swap_remove(position);
-        let has_run = shard.run("import", &format!("file-{name}.csv"));
-        let day = (shard.unix_seconds - START) / DAY;
-        assert_eq!(has_run, !self.has_run[name], "whether name {name} runs on day {day}");
-        self.has_run[name] = true;
-        self.requests += 1;
     }
 }
 
-fn minute_jobs_of(shard: u32) -> Vec<String> {
-    let shards = ShardCount::new(SHARDS).unwrap();
-    let keys = (0..300).map(|number| format!("jobs/minute-{number}"));
-    keys.filter(|key| shards.shard_of(key) == shard).collect()
-}
+/// Simulates daily, weekly and monthly passes over 5,000 and 50,000 names. `clock_error` returns the days by which the
+/// wall clock is wrong on a day.
+fn check(is_busy: bool, has_key_per_name: bool, clock_error: fn(u64) -> i64) {
+    let divisor = if std::env::var_os("TICKETLOCK_TEST_ALL_JOBS").is_some() {
+        1
+    } else {
+        200
+    };
+    let mut limits = HistoryLimits::default().for_one_of(SHARDS);
+    limits.ids_max /= divisor;
+    if divisor > 1 {
+        limits.keys_max = 1;
+        limits.runs_per_key_max = 1;
+    }
+    let mut server = Server {
+        limits,
+        shards: Vec::new(),
+        records: Vec::from_iter((0..SHARDS).map(|_| StoredRecords::default())),
+        unix_seconds: START,
+    };
 
-/// Simulates one shard with the job that runs every 10 s, its share of the other jobs, and the passes.
-fn check(has_pass_on: fn(u64) -> bool) {
-    let is_full_size = std::env::var_os("TICKETLOCK_TEST_ALL_JOBS").is_some();
-    let (days, divisor) = if is_full_size { (43, 1) } else { (8, 10) };
-    let minute_jobs = (0..SHARDS).map(minute_jobs_of).max_by_key(Vec::len).unwrap();
-    let mut shard = StoredShard::new(divisor);
-    let mut importer = Importer::new(divisor);
-    let mut runs_max = 0;
+    let mut importers = Vec::new();
+    for (period_days, stops_early) in [(1, false), (1, true), (7, false), (31, false)] {
+        for names in [5_000, 50_000] {
+            importers.push(Importer {
+                name: format!("import-{}", importers.len()),
+                has_run: vec![false; names / divisor],
+                period_days,
+                has_key_per_name,
+                stops_early,
+            });
+        }
+    }
 
-    // Each tick lasts `divisor` seconds, which slows the other jobs down by that factor.
-    for (tick, second) in (0..days * DAY + DAY / 8).step_by(divisor).enumerate() {
-        shard.unix_seconds = START + second;
-        if second % DAY == 0 {
-            shard.restart();
-            runs_max = runs_max.max(shard.shard.runs_below("").map(<[_]>::len).sum());
-        }
-        if second % DAY == PASS_START && has_pass_on(second / DAY) {
-            importer.start_pass();
-        }
-        for _ in 0..divisor {
-            importer.request_next(&mut shard);
-        }
-        if tick % 60 == 0 {
-            for key in &minute_jobs {
-                assert!(shard.run(key, &(second / 60).to_string()));
+    let mut random = TestRng::deterministic_rng(RngAlgorithm::XorShift);
+    let mut ids = 0;
+    for day in 0..=FULL + 31 {
+        let midnight = (START + day * DAY).saturating_add_signed(clock_error(day) * DAY as i64);
+        server.unix_seconds = midnight;
+        server.restart();
+        for minute in 0..24 * 60 {
+            server.unix_seconds = midnight + minute * 60;
+            let id = (day * 24 * 60 + minute).to_string();
+            let every_minute = (0..100).map(|job| ("minute", job, minute));
+            let hourly = (0..if minute % 60 == 0 { 500 } else { 0 }).map(|job| ("hour", job, minute / 60 + day * 24));
+            for (kind, job, turn) in every_minute.chain(hourly) {
+                if is_busy && (turn as usize + job).is_multiple_of(divisor) {
+                    assert!(server.run(&format!("jobs/{kind}-{job}"), &id));
+                }
+            }
+            for importer in importers.iter_mut().filter(|_| minute == 120 && day >= FULL) {
+                if (day - FULL).is_multiple_of(importer.period_days) {
+                    importer.pass(&mut server, day, &mut random);
+                }
+            }
+            if minute % 60 == 0 {
+                ids = server.trim();
             }
         }
-        if tick % 10 == 0 {
-            assert!(shard.run("jobs/frequent", &second.to_string()));
-        }
-        if tick % (SHARDS as usize / 2) == 0 {
-            assert!(shard.run(&format!("orders/{second}"), "paid"));
-        }
     }
+    server.shards.iter().for_each(Shard::check_invariants);
+    assert_eq!(ids == limits.ids_max, is_busy, "{ids} IDs");
+}
 
-    let minute_jobs = minute_jobs.len();
-    eprintln!("{minute_jobs} minute jobs, at most {runs_max} runs");
-    assert!(importer.has_run.iter().all(|has_run| *has_run));
-    assert_eq!(shard.rewrites, importer.requests - importer.has_run.len());
-    let limits = shard.limits;
-    assert!(runs_max <= limits.protected_max + limits.ids_max + limits.keys_max);
+fn jumping(day: u64) -> i64 {
+    match day {
+        9..11 | 25..28 => 2,
+        17..20 => -2,
+        _ => 0,
+    }
 }
 
 #[test]
-fn daily_passes_run_each_name_once() {
-    check(|_| true);
+fn passes_on_an_empty_server_run_each_name_once() {
+    check(false, false, |_| 0);
+    check(false, true, jumping);
 }
 
 #[test]
-fn weekday_passes_run_each_name_once() {
-    check(|day| day % 7 < 5);
+fn passes_on_a_full_server_run_each_name_once() {
+    check(true, false, |_| 0);
 }
 
 #[test]
-fn weekly_passes_run_each_name_once() {
-    check(|day| day % 7 == 0);
+fn passes_with_a_key_per_name_run_each_name_once() {
+    check(true, true, |_| 0);
+}
+
+#[test]
+fn passes_run_each_name_once_although_the_clock_jumps() {
+    check(true, false, jumping);
+    check(true, true, jumping);
 }
