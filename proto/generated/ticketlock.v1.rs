@@ -137,7 +137,7 @@ pub struct LockRequest {
     /// After a holder of this key with the same ID unlocks with the SUCCESS outcome, this request is refused with
     /// ALREADY_DONE, even if it is already waiting.
     ///
-    /// The lock must be exclusive (preferably `mode` = EXCLUSIVE_JOB), and `same_owner` must not be REENTER. Implies
+    /// The lock must be exclusive, and `same_owner` must not be REENTER. Implies
     /// `record_run`.
     #[prost(string, optional, tag = "21")]
     pub once: ::core::option::Option<::prost::alloc::string::String>,
@@ -162,9 +162,8 @@ pub struct LockRequest {
     /// lock. A retry of the request overwrites this field.
     #[prost(message, optional, boxed, tag = "24")]
     pub enclosing: ::core::option::Option<::prost::alloc::boxed::Box<EnclosingLocks>>,
-    /// For client libraries: protects a running job from being recorded as successful when another process unlocks it. If
-    /// true, an unlock with `UnlockRequest.outcome_if_detached` records FAILURE until this client reports that it has handed
-    /// the lock off. Default false.
+    /// For client libraries: lets a holder that reconnects learn that another process has unlocked its lock. The server
+    /// remembers such an unlock for the length of the lease, unless this client has handed the lock off. Default false.
     ///
     /// A client that sets this field must:
     ///
@@ -405,16 +404,7 @@ pub struct UnlockRequest {
     /// Ignored for jobs with `LockRequest.once` or `sequence`. If such a job is stopped, send the FAILURE outcome instead.
     #[prost(bool, tag = "8")]
     pub stopped: bool,
-    /// Set this when you release another process's lock, so that its unfinished job is not recorded as successful. If the
-    /// holder is still running, the server records FAILURE instead of `outcome`. Requires `fencing_token`, and is not
-    /// supported on a `Session` stream. Default false.
-    ///
-    /// The first matching rule decides whether the holder counts as running:
-    ///
-    /// 1. It has handed the lock off with `RenewItem.detach`: not running.
-    /// 2. It set `LockRequest.reports_detach`: running.
-    /// 3. Its `on_disconnect` is LEASE: running if it is connected and also has a `pid` entry in its metadata.
-    /// 4. Otherwise: running if it is connected, has a `pid` entry, or both.
+    /// Obsolete. It has the same effect as `outcome_is_default`.
     #[prost(bool, tag = "9")]
     pub outcome_if_detached: bool,
     /// Tells the server whether you stopped early because an operator asked you to release the lock (`RevokeRequested`). If
@@ -427,9 +417,9 @@ pub struct UnlockRequest {
     /// retry. After one attempt releases the lock, retries get the same response for 60 s. Without this ID, retries get ALREADY_RELEASED.
     #[prost(bytes = "vec", tag = "11")]
     pub unlock_id: ::prost::alloc::vec::Vec<u8>,
-    /// For client libraries: set this if `outcome` is your default, and not the application's choice. A job with
-    /// `LockRequest.once` or `sequence` is then released with the FAILURE outcome, and the response has
-    /// `outcome_was_required`. Other locks record `outcome`. Default false.
+    /// For client libraries: set this if the application chose no outcome. The server then records none, even if `outcome` is
+    /// SUCCESS. A job with `LockRequest.once` or `sequence` is released with the FAILURE outcome instead, and the response has
+    /// `outcome_was_required`. Default false.
     #[prost(bool, tag = "12")]
     pub outcome_is_default: bool,
 }
@@ -445,8 +435,7 @@ pub struct UnlockResponse {
     /// The number of reentrant requests that still hold the lock.
     #[prost(uint32, tag = "3")]
     pub hold_count: u32,
-    /// True if the server recorded FAILURE instead of your `outcome`, because you set `UnlockRequest.outcome_if_detached` and
-    /// the holder was still running. Set only when `result` is RELEASED.
+    /// Obsolete. Always false.
     #[prost(bool, tag = "4")]
     pub was_connected: bool,
     /// Tells you whether someone else released your lock before this call. Set only if all of these are true:
@@ -498,8 +487,7 @@ pub struct RenewItem {
     /// For client libraries: tells the server that you have handed the lock to another process, which will renew or release it
     /// with the fencing token. The server persists this flag for the life of the lock. Default false.
     ///
-    /// This lets the other process report success when it unlocks with `UnlockRequest.outcome_if_detached`, an option that
-    /// records FAILURE while the original holder is still running.
+    /// The server then need not remember an unlock by that process for the original holder. See `LockRequest.reports_detach`.
     #[prost(bool, tag = "4")]
     pub detach: bool,
 }
@@ -692,7 +680,7 @@ pub struct WaitDetails {
 }
 /// A freeze is an operator's temporary block on new grants for a key or key prefix, for example to stop deployments
 /// during an incident. Holders keep their locks, and waiters keep their queue positions. `ControlService.Freeze` creates
-/// one.
+/// one. Several freezes can cover the same keys, which stay frozen until the last of them ends.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Freeze {
     /// The frozen key prefix.
@@ -710,6 +698,10 @@ pub struct Freeze {
     /// When the freeze expires, by the server's clock.
     #[prost(message, optional, tag = "5")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Selects this freeze in `ThawRequest.id`. It depends only on the frozen keys, `by` and `reason`, so it stays the same
+    /// when the freeze is updated or moves to another keyspace partition.
+    #[prost(string, tag = "6")]
+    pub id: ::prost::alloc::string::String,
 }
 /// Records that an operator moved a request to the front of its queue and exempted it from freezes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1048,7 +1040,7 @@ pub struct ListLocksResponse {
 }
 /// Tells you whether a response is complete when the keyspace is split into partitions, each with its own servers. A server
 /// reports only its own keys, so query the servers of `other_partitions` for the rest.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionScope {
     /// The keyspace partition that this server serves.
     #[prost(string, tag = "1")]
@@ -1056,6 +1048,19 @@ pub struct PartitionScope {
     /// The other partitions that own keys with the requested prefix, at most 100. Empty if the response covers all of these keys.
     #[prost(string, repeated, tag = "2")]
     pub other_partitions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Where to reach each of `other_partitions`.
+    #[prost(message, repeated, tag = "3")]
+    pub other_servers: ::prost::alloc::vec::Vec<PartitionServers>,
+}
+/// The servers of a keyspace partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionServers {
+    /// The partition's name.
+    #[prost(string, tag = "1")]
+    pub partition: ::prost::alloc::string::String,
+    /// The URLs that its servers advertise. Empty if none of them has started yet.
+    #[prost(string, repeated, tag = "2")]
+    pub endpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Asks why a request has to wait.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1898,7 +1903,7 @@ pub enum LockMode {
     /// A semaphore: acquires `permits` out of the key's `capacity`. Other PERMITS requests can hold the key while permits
     /// remain.
     Permits = 3,
-    /// The same lock as EXCLUSIVE. This value never appears in responses.
+    /// An alias of EXCLUSIVE, which the clients of 0.13.0 send for jobs. This value never appears in responses.
     ExclusiveJob = 4,
 }
 impl LockMode {
@@ -5025,11 +5030,8 @@ pub struct ExtendHoldRequest {
     /// The lock key. Required.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Selects the manual hold to change, by its ticket number from `HoldResponse` or `GetLock`. You can omit it in either of
-    /// these cases:
-    ///
-    /// - The key has only one manual hold.
-    /// - Exactly one of your own holds on the key reserves permits (`HoldRequest.permits`).
+    /// Selects the manual hold to change, by its ticket number from `HoldResponse` or `GetLock`. Default 0: your only manual
+    /// hold on the key. Another operator's hold always requires its ticket.
     #[prost(uint64, tag = "2")]
     pub ticket: u64,
     /// The time from now until the new expiry, 1 s to 30 days. Required.
@@ -5045,7 +5047,8 @@ pub struct ExtendHoldRequest {
 /// The response to an ExtendHold call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendHoldResponse {
-    /// The new expiry. Unset, with nothing changed, if there is no such hold, or if `ticket` is 0 and several holds match.
+    /// The new expiry. Unset, with nothing changed, if there is no such hold, or if `ticket` is 0 and you do not have
+    /// exactly one hold on the key.
     #[prost(message, optional, tag = "1")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
     /// Warns that you changed a hold that another operator placed, and gives its previous expiry. Unset for your own holds.
@@ -5075,11 +5078,8 @@ pub struct ReleaseHoldRequest {
     /// The lock key. Required.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Selects the manual hold to release, by its ticket number from `HoldResponse` or `GetLock`. You can omit it in either of
-    /// these cases:
-    ///
-    /// - The key has only one manual hold.
-    /// - Exactly one of your own holds on the key reserves permits (`HoldRequest.permits`).
+    /// Selects the manual hold to release, by its ticket number from `HoldResponse` or `GetLock`. Default 0: your only manual
+    /// hold on the key. Another operator's hold always requires its ticket.
     #[prost(uint64, tag = "2")]
     pub ticket: u64,
     /// The reason to record in the history and the audit log, 1 to 256 bytes. Required.
@@ -5092,8 +5092,8 @@ pub struct ReleaseHoldRequest {
 /// The response to a ReleaseHold call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseHoldResponse {
-    /// True if the hold was released. False, with nothing changed, if there is no such hold, or if `ticket` is 0 and
-    /// several holds match.
+    /// True if the hold was released. False, with nothing changed, if there is no such hold, or if `ticket` is 0 and you
+    /// do not have exactly one hold on the key.
     #[prost(bool, tag = "1")]
     pub released: bool,
     /// Warns that you released a hold that another operator placed, and says how long it had left. Unset for your own holds.
@@ -5102,7 +5102,8 @@ pub struct ReleaseHoldResponse {
 }
 /// Freezes a key or key prefix.
 ///
-/// If the server already has 1,000 freezes, you can add one only if your authenticated identity has fewer than 10.
+/// If the server already has 1,000 freezes, or 100 of the same keys, you can add one only if your authenticated identity has
+/// fewer than 10.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FreezeRequest {
     /// The key prefix to freeze. The keys need not exist yet. Required. An explicitly empty string freezes all keys.
@@ -5121,39 +5122,44 @@ pub struct FreezeRequest {
     /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
-    /// Fails with ALREADY_FROZEN instead of replacing a freeze that has a different operator or reason. Default false.
+    /// Obsolete, because a freeze never replaces another operator's. The call fails if this is true.
     #[prost(bool, tag = "6")]
     pub no_replace: bool,
-    /// Freezes the keys for at least this long. Use it instead of `duration` to avoid shortening an existing freeze of the
-    /// same keys: if that freeze expires later, it is kept.
+    /// Freezes the keys for at least this long. Use it instead of `duration` to avoid shortening your freeze with the same keys
+    /// and reason: if that freeze expires later, it is kept.
     #[prost(message, optional, tag = "7")]
     pub at_least: ::core::option::Option<::prost_types::Duration>,
-    /// Allows `duration` to replace a freeze of the same keys that expires later. Without it, such a call fails with
-    /// WOULD_SHORTEN_FREEZE and changes nothing, unless that freeze expires at most 2 s later, in which case the new one takes
-    /// over its expiry. Not allowed with `at_least`. Default false.
+    /// Allows `duration` to shorten your freeze with the same keys and reason. Without it, such a call fails with
+    /// WOULD_SHORTEN_FREEZE and changes nothing, unless that freeze expires at most 2 s later, in which case it keeps its
+    /// expiry. Not allowed with `at_least`. Default false.
+    ///
+    /// If another freeze of the same keys outlasts yours by more than 2 s, the call sets your freeze and then fails with
+    /// STILL_FROZEN.
     #[prost(bool, tag = "8")]
     pub shorten: bool,
 }
 /// The response to a Freeze call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FreezeResponse {
-    /// The freeze that applies now.
+    /// Your freeze, as it is now.
     #[prost(message, optional, tag = "1")]
     pub freeze: ::core::option::Option<Freeze>,
     /// The keyspace partition that was frozen. Keys in `other_partitions` are not frozen, so send the same call to their
     /// servers. Unset if the store is not partitioned.
     #[prost(message, optional, tag = "2")]
     pub scope: ::core::option::Option<PartitionScope>,
-    /// The earlier freeze of the same keys that this call replaced. Unset if there was none.
+    /// Your freeze as it was before this call updated it. Unset if the call added a freeze or changed nothing.
     #[prost(message, optional, tag = "3")]
     pub replaced: ::core::option::Option<Freeze>,
     /// The keys that the freeze applies to.
     #[prost(message, optional, tag = "4")]
     pub covered: ::core::option::Option<FrozenKeys>,
-    /// True if the call changed nothing, because the keys were already frozen for longer than `FreezeRequest.at_least`. The
-    /// `freeze` field then describes the existing freeze.
+    /// True if the call changed nothing, because your freeze already lasted longer than `FreezeRequest.at_least`.
     #[prost(bool, tag = "5")]
     pub is_kept: bool,
+    /// Other freezes that also apply to some of these keys, at most 20.
+    #[prost(message, repeated, tag = "6")]
+    pub others: ::prost::alloc::vec::Vec<Freeze>,
 }
 /// Shows which keys a freeze blocks, so that you can spot unintended effects. It covers keys that have holders, waiters,
 /// job runs or a pool. Each list has at most 20 entries, and is empty unless the caller may inspect the keys.
@@ -5195,7 +5201,10 @@ pub struct NestedWait {
     #[prost(string, tag = "4")]
     pub held_key: ::prost::alloc::string::String,
 }
-/// Lifts the freeze whose `prefix` and `is_exact` match this request.
+/// Lifts one of the freezes whose `prefix` and `is_exact` match this request: the one with `id`, or else your only one.
+///
+/// Without `id`, the call fails with FREEZE_ID_REQUIRED and changes nothing if these keys have freezes, but none or several
+/// of them are yours. The error message lists their IDs and owners.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ThawRequest {
     /// The `prefix` of the freeze. Required.
@@ -5208,8 +5217,12 @@ pub struct ThawRequest {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
     /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
+    /// A freeze is yours if its `by` is this name, with or without that prefix.
     #[prost(string, tag = "4")]
     pub by: ::prost::alloc::string::String,
+    /// The `Freeze.id` of the freeze to lift, which may belong to any operator.
+    #[prost(string, optional, tag = "5")]
+    pub id: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The response to a Thaw call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5257,7 +5270,7 @@ pub struct ListFreezesRequest {
 /// A page of freezes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListFreezesResponse {
-    /// At most 100 freezes, in the byte order of their prefixes.
+    /// At most 100 freezes, in the byte order of their prefixes. Among freezes of the same keys, the longest comes first.
     #[prost(message, repeated, tag = "1")]
     pub freezes: ::prost::alloc::vec::Vec<Freeze>,
     /// The total number of freezes across all pages.
@@ -6718,9 +6731,8 @@ pub mod control_service_client {
         /// Freezes a key or key prefix (see the `Freeze` message). The freeze takes effect before the call returns. Requires
         /// the `freeze` permission.
         ///
-        /// The new freeze replaces an existing freeze of exactly the same keys. To keep the existing one if it expires later,
-        /// set `FreezeRequest.at_least`. A retry replaces the freeze of the first attempt, so its duration counts from the
-        /// retry.
+        /// If a freeze with the same keys, operator and reason exists, this call updates it. Otherwise it adds a freeze, and
+        /// leaves all others unchanged. A retry updates the freeze of the first attempt, so its duration counts from the retry.
         pub async fn freeze(
             &mut self,
             request: impl tonic::IntoRequest<super::FreezeRequest>,
@@ -6742,11 +6754,11 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Freeze"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lifts a freeze, so that its keys can be granted again. This also covers keys that were moved here from another
-        /// server while under that freeze. Requires the `freeze` permission.
+        /// Lifts one freeze (see `ThawRequest`). Its keys can be granted again once no other freeze covers them. This includes
+        /// keys that were moved here from another server while under that freeze. Requires the `freeze` permission.
         ///
-        /// A retry returns `thawed` = false if an earlier attempt lifted the freeze. If someone has frozen the same keys again
-        /// in the meantime, it lifts that freeze too.
+        /// If an earlier attempt lifted the freeze, a retry returns `thawed` = false. Without `ThawRequest.id`, it fails with
+        /// FREEZE_ID_REQUIRED instead if other operators have frozen the same keys.
         pub async fn thaw(
             &mut self,
             request: impl tonic::IntoRequest<super::ThawRequest>,
@@ -7050,18 +7062,17 @@ pub mod control_service_server {
         /// Freezes a key or key prefix (see the `Freeze` message). The freeze takes effect before the call returns. Requires
         /// the `freeze` permission.
         ///
-        /// The new freeze replaces an existing freeze of exactly the same keys. To keep the existing one if it expires later,
-        /// set `FreezeRequest.at_least`. A retry replaces the freeze of the first attempt, so its duration counts from the
-        /// retry.
+        /// If a freeze with the same keys, operator and reason exists, this call updates it. Otherwise it adds a freeze, and
+        /// leaves all others unchanged. A retry updates the freeze of the first attempt, so its duration counts from the retry.
         async fn freeze(
             &self,
             request: tonic::Request<super::FreezeRequest>,
         ) -> std::result::Result<tonic::Response<super::FreezeResponse>, tonic::Status>;
-        /// Lifts a freeze, so that its keys can be granted again. This also covers keys that were moved here from another
-        /// server while under that freeze. Requires the `freeze` permission.
+        /// Lifts one freeze (see `ThawRequest`). Its keys can be granted again once no other freeze covers them. This includes
+        /// keys that were moved here from another server while under that freeze. Requires the `freeze` permission.
         ///
-        /// A retry returns `thawed` = false if an earlier attempt lifted the freeze. If someone has frozen the same keys again
-        /// in the meantime, it lifts that freeze too.
+        /// If an earlier attempt lifted the freeze, a retry returns `thawed` = false. Without `ThawRequest.id`, it fails with
+        /// FREEZE_ID_REQUIRED instead if other operators have frozen the same keys.
         async fn thaw(
             &self,
             request: tonic::Request<super::ThawRequest>,

@@ -22,7 +22,7 @@ pub fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Erro
 /// Returns a builder for subcommands that only need the admin socket. It ignores the access token, which could be
 /// invalid.
 pub fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
-    let owner = connection.owner.clone().unwrap_or_else(default_owner);
+    let owner = operator_name(connection);
     let builder = builder_for(&connection.server.endpoint);
     connection
         .server
@@ -47,15 +47,15 @@ pub async fn connect_within(server: &ServerArgs, wait: Option<Duration>) -> anyh
 }
 
 pub async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
-    let owner = connection.owner.clone().unwrap_or_else(default_owner);
+    let owner = operator_name(connection);
     let server = &connection.server;
     connect_to_read(server, || builder_for(&server.endpoint).owner(owner.clone())).await
 }
 
 /// Connects for calls that depend on the identity, so an unreadable access token is always an error.
 pub async fn connect_as_identity(connection: &ConnectionArgs) -> anyhow::Result<Client> {
-    let builder = client_builder(connection)?.read_as_operator(true);
-    Ok(builder.connect().await?)
+    let builder = builder_without_owner(&connection.server)?.owner(operator_name(connection));
+    Ok(builder.read_as_operator(true).connect().await?)
 }
 
 /// Connects for queries, without the access token if its file is unreadable and the admin socket can be used instead.
@@ -80,8 +80,28 @@ async fn may_read_all(client: &Client) -> bool {
 
 /// Returns `USER@HOST` for the current user.
 pub fn default_owner() -> String {
+    on_this_host(&user_name())
+}
+
+/// Returns the name under which an operator acts. Under sudo, the default includes the invoking user, because
+/// colleagues would otherwise all be `root@HOST` and own each other's freezes and manual holds.
+fn operator_name(connection: &ConnectionArgs) -> String {
+    if let Some(owner) = &connection.owner {
+        return owner.clone();
+    }
+    let user = user_name();
+    match std::env::var("SUDO_USER") {
+        Ok(invoker) if !invoker.is_empty() && invoker != user => on_this_host(&format!("{user}+{invoker}")),
+        _ => on_this_host(&user),
+    }
+}
+
+fn user_name() -> String {
     // The variable USER is not reliable: it is wrong with sudo, and missing in cron jobs and containers.
-    let user = whoami::username().unwrap_or_else(|_| format!("uid{}", rustix::process::geteuid().as_raw()));
+    whoami::username().unwrap_or_else(|_| format!("uid{}", rustix::process::geteuid().as_raw()))
+}
+
+fn on_this_host(user: &str) -> String {
     let owner = format!("{user}@{}", host_name());
     owner.chars().filter(|letter| !letter.is_control()).take(128).collect()
 }

@@ -6,10 +6,18 @@ use ticketlock::internals::config::values::Schedule;
 /// The `strftime` conversions that people use in job IDs.
 const DATE_CONVERSIONS: &str = "FYyGmdjVUWHMSTDs";
 
+/// Returns the fix for a prefix with a wildcard. This is the only check for listings, which must be able to show any
+/// key that can be locked.
+pub fn wildcard_mistake(prefix: &str) -> Option<&'static str> {
+    prefix
+        .contains('*')
+        .then_some("wildcards are not supported; a prefix such as deploy/ matches all keys that start with it")
+}
+
 /// Returns what is probably wrong with a key prefix, and the fix.
 pub fn prefix_mistake(prefix: &str) -> Option<&'static str> {
-    if prefix.contains('*') {
-        return Some("wildcards are not supported; a prefix such as deploy/ matches all keys that start with it");
+    if let Some(mistake) = wildcard_mistake(prefix) {
+        return Some(mistake);
     }
 
     // A comma is normal in a key such as `cn=ann,dc=example`.

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use clap::ValueEnum;
 use serde_json::Value;
 pub use ticketlock::internals::text::{printable, printable_json, quoted_name, shown_key};
-use ticketlock_client::{Availability, Freeze, FreezeScope, Mode, PartitionScope, Promotion};
+use ticketlock_client::{Availability, Freeze, FreezeScope, Holder, Mode, PartitionScope, Promotion};
 use unicode_width::UnicodeWidthStr as _;
 
 /// The width assumed for a terminal that does not report its size.
@@ -226,6 +226,37 @@ pub fn describe_freeze(Freeze { by, reason, until, .. }: &Freeze) -> String {
         or_operator(by),
         time_text(*until)
     ))
+}
+
+/// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".
+pub fn describe_holders(holders: &[Holder]) -> String {
+    let Some((first, others)) = holders.split_first() else {
+        return String::new();
+    };
+
+    let metadata = |name: &str| first.metadata.get(name).map(|value| printable(value));
+    let mut text = match first.owner.as_str() {
+        "" => "held by another client".to_owned(),
+        owner => format!("held by {}", printable(owner)),
+    };
+    if let Some(pid) = metadata("pid") {
+        text += &format!(", pid {pid}");
+    }
+    if let Some(command) = metadata("command") {
+        text += &format!(" ({command})");
+    }
+    text += &format!(", for {}", short_duration(first.held));
+    if first.is_manual()
+        && let Some(until) = metadata("until")
+        && let Some(reason) = metadata("reason")
+    {
+        text += &format!(", until {until}: {reason}");
+    }
+
+    if !others.is_empty() {
+        text += &format!(", and {} more", others.len());
+    }
+    text
 }
 
 /// Says why a request would not be granted now. Returns `None` if it would, or if the server does not tell.

@@ -21,9 +21,9 @@ const RELEASED_BY_METADATA: &str = "released_by";
 
 /// An operator's request to release a manual hold or change its end time.
 pub(crate) struct HoldChange<'a> {
-    /// The operator's name, which starts with `identity` if that is set.
+    /// The operator's name.
     pub by: &'a str,
-    pub identity: Option<&'a str>,
+    /// Required for another operator's hold, and if the operator has several.
     pub ticket: Option<TicketId>,
     pub reason: &'a str,
     /// The new end time, or `None` to release the hold.
@@ -69,9 +69,15 @@ impl Service {
 
     /// Changes the end time of a manual hold, or releases it. Returns `None` unless exactly one hold matches.
     pub(crate) async fn change_hold(&self, key: &str, change: HoldChange<'_>) -> Result<Option<ChangedHold>, ApiError> {
-        let choose = |holds: Vec<ManualHold>| {
-            let hold = change.choose(&holds)?;
-            Some((hold.ticket, change.for_hold(hold)))
+        let is_own = |hold: &ManualHold| self.is_same_operator(operator_of(hold), change.by);
+        let choose = |mut holds: Vec<ManualHold>| {
+            holds.retain(|hold| {
+                change
+                    .ticket
+                    .map_or_else(|| is_own(hold), |ticket| hold.ticket == ticket)
+            });
+            let [hold] = holds.as_slice() else { return None };
+            Some((hold.ticket, change.for_hold(hold, is_own(hold))))
         };
         let shard = self.shards.for_key(key);
         let before = shard
@@ -83,53 +89,16 @@ impl Service {
             mode: hold.spec.mode,
             by: operator_of(&hold).to_owned(),
             end: end_of(&hold),
-            is_own: change.is_own(&hold),
+            is_own: is_own(&hold),
         }))
     }
 }
 
 impl HoldChange<'_> {
-    fn choose<'a>(&self, holds: &'a [ManualHold]) -> Option<&'a ManualHold> {
-        if let Some(ticket) = self.ticket {
-            return holds.iter().find(|hold| hold.ticket == ticket);
-        }
-        if let [only] = holds {
-            return Some(only);
-        }
-        let has_reservations = holds.iter().any(|hold| matches!(hold.spec.mode, Mode::Permits { .. }));
-        if !has_reservations {
-            return None;
-        }
-
-        let mut candidates = Vec::from_iter(holds.iter().filter(|hold| self.is_own(hold)));
-        if candidates.is_empty() {
-            // Fall back to the identity, because the same person has a different name on another host.
-            candidates.extend(holds.iter().filter(|hold| self.has_same_identity(hold)));
-        }
-        match candidates.as_slice() {
-            [only] => Some(only),
-            _ => None,
-        }
-    }
-
-    /// Returns true if this operator took the hold. People can share an identity, so the names that they supplied must
-    /// match too. The web UI supplies no name, so its holds match on the identity alone.
-    fn is_own(&self, hold: &ManualHold) -> bool {
-        let operator = operator_of(hold);
-        operator == self.by || Some(operator) == self.identity
-    }
-
-    fn has_same_identity(&self, hold: &ManualHold) -> bool {
-        let rest = self
-            .identity
-            .and_then(|identity| operator_of(hold).strip_prefix(identity));
-        rest.is_some_and(|rest| rest.starts_with('/'))
-    }
-
     /// Builds the state machine's change for `hold`. If the hold belongs to another operator, records this operator's
     /// name in its metadata.
-    fn for_hold(&self, hold: &ManualHold) -> ManualChange {
-        let other = (!self.is_own(hold)).then_some(self.by);
+    fn for_hold(&self, hold: &ManualHold, is_own: bool) -> ManualChange {
+        let other = (!is_own).then_some(self.by);
         match (self.end, other) {
             (Some(end), _) => {
                 let mut entries = metadata(self.reason, end);

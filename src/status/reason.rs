@@ -95,8 +95,10 @@ reasons! {
     PoolInUse, "POOL_IN_USE", FailedPrecondition, "The pool has holders or waiters, so it cannot be removed or converted.";
     TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, "The server has too many freezes, pools, pool members or stored invitations.";
     TooManyJobIds, "TOO_MANY_JOB_IDS", ResourceExhausted, "The server has no room for another `once` ID.";
-    AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, "The keys are already frozen by another operator or for another reason.";
-    WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, "The new freeze would expire before the existing one.";
+    InvalidFreeze, "INVALID_FREEZE", InvalidArgument, "The freeze ID is malformed, or the obsolete `no_replace` field is set.";
+    WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, "The update would make your freeze expire earlier.";
+    StillFrozen, "STILL_FROZEN", FailedPrecondition, "Your freeze was set, but another freeze of the same keys outlasts it.";
+    FreezeIdRequired, "FREEZE_ID_REQUIRED", FailedPrecondition, "You have no freeze of these keys, or several, so the thaw needs an ID.";
     RulesChanged, "RULES_CHANGED", Unavailable, "The stream was closed because its client has lost a permission, or a watcher's JWT has expired.";
     SigningKeyUnknown, "SIGNING_KEY_UNKNOWN", Unavailable, "The server has not fetched the key that signed the JWT yet.";
     AccessChanged, "ACCESS_CHANGED", FailedPrecondition, "The tokens or rules have changed since they were read.";

@@ -64,6 +64,8 @@ fn hold_bytes(hold: &HoldRecord) -> usize {
 fn numbered_bytes(record: &NumberedRecord) -> usize {
     /// The bytes allowed for a pool member's numeric fields and length prefixes.
     const MEMBER_OVERHEAD: usize = 24;
+    /// The encoded size of an additional freeze in a record, apart from its texts.
+    const FREEZE_OVERHEAD: usize = 48;
 
     match record {
         NumberedRecord::Run(run) => {
@@ -73,7 +75,10 @@ fn numbered_bytes(record: &NumberedRecord) -> usize {
             spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction + revoked
         }
         NumberedRecord::Unrun(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
-        NumberedRecord::Freeze(_, freeze) => freeze_bytes(freeze),
+        NumberedRecord::Freeze(_, record) => {
+            let others = record.others.iter().map(|other| freeze_bytes(other) + FREEZE_OVERHEAD);
+            freeze_bytes(&record.longest) + others.sum::<usize>()
+        }
         NumberedRecord::Pool(_, pool) => {
             let members = pool.members.len() + pool.removed_while_out.len();
             pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + MEMBER_OVERHEAD * members

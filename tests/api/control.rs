@@ -74,6 +74,7 @@ async fn clients_see_freezes_and_members() {
     let mut thaw = v1::ThawRequest::default();
     expect_error(control.thaw(thaw.clone()).await, ErrorReason::InvalidPrefix);
     thaw.prefix = Some("ci/".into());
+    thaw.id = frozen.map(|it| it.id);
     assert!(control.thaw(thaw).await.expect("answered").into_inner().thawed);
     assert!(granted(&mut stream).await.member.ends_with('0'));
     let tried = locks.try_lock(trying).await.expect("answered").into_inner().result;

@@ -44,35 +44,36 @@ fn a_freeze_names_its_keys_and_likely_mistakes() {
         idle.contains("also applies to idle") && !idle.contains("warning"),
         "{idle}"
     );
-    assert_has(&check(&server, "thaw deploy/", 0), &["deploy/web: still frozen by ann"]);
+    assert_has(
+        &check(&server, "thaw deploy/ --owner ann", 0),
+        &["deploy/web: still frozen by ann"],
+    );
 }
 
 #[test]
-fn a_replaced_freeze_is_named_or_kept() {
+fn an_update_shortens_a_freeze_only_on_request() {
     let server = ServerProcess::start();
     freeze(&server, "deploy/");
-    let incident = "freeze deploy/ --for 5m --reason incident --owner bob";
+    let shorter = "freeze deploy/ --for 5m --reason release --owner ann";
+    assert_has(&check(&server, shorter, 64), &["--shorten", "--at-least"]);
     assert_has(
-        &check(&server, &format!("{incident} --no-replace"), 64),
-        &["ann", "release"],
+        &check(&server, &format!("{shorter} --no-replace"), 64),
+        &["remove this option"],
     );
     assert_has(
-        &check(&server, incident, 64),
-        &["ann", "release", "--shorten", "--at-least"],
+        &check(&server, &format!("{shorter} --at-least"), 0),
+        &["kept the existing freeze"],
     );
-    check(&server, &format!("{incident} --shorten --no-replace"), 64);
-    assert_eq!(show(&server, "deploy/web")["freeze"]["by"], "ann");
     assert_has(
-        &check(&server, &format!("{incident} --shorten"), 0),
-        &["replaced an existing freeze", "frozen by ann", "release"],
+        &check(&server, &format!("{shorter} --shorten"), 0),
+        &["updated the existing freeze"],
     );
-    check(&server, "freeze other/ --for 5m --reason incident --no-replace", 0);
 }
 
 #[test]
 fn the_longest_of_concurrent_freezes_stays() {
     let server = ServerProcess::start();
-    let line = |days: u32| format!("freeze deploy/ --at-least --for {days}d --reason {days}-days -o json");
+    let line = |days: u32| format!("freeze deploy/ --at-least --for {days}d --reason release -o json");
     let commands = [3, 14, 2, 9].map(|days| {
         let mut command = server.command(&Vec::from_iter(line(days).split(' ')));
         std::thread::spawn(move || command.output().expect("it runs"))
@@ -81,8 +82,7 @@ fn the_longest_of_concurrent_freezes_stays() {
         assert_eq!(exit_code(&command.join().expect("it ends")), 0);
     }
 
-    assert_has(&check(&server, &line(1), 0), &["\"kept\":true", "14-days"]);
-    assert_eq!(show(&server, "deploy/web")["freeze"]["reason"], "14-days");
+    assert_has(&check(&server, &line(13), 0), &["\"kept\":true"]);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_silent_job_and_the_list_mention_a_freeze() {
     assert!(!check(&server, "ls other/", 0).contains("frozen"));
     assert!(!check(&server, "ls -o json", 0).contains("frozen"));
     assert_has(
-        &check(&server, "thaw jobs/", 0),
+        &check(&server, "thaw jobs/ --owner ann", 0),
         &[
             "2 waiting requests for 2 keys",
             "jobs/mail: these requests will proceed now",
@@ -205,7 +205,7 @@ fn the_hotfix_is_the_last_deployment() {
         ],
     );
     assert_eq!(hotfix.finish().output, "fixed\n");
-    assert!(check(&server, "thaw deploy/", 0).starts_with("deploy/: thawed\n"));
+    assert!(check(&server, "thaw deploy/ --owner ann", 0).starts_with("deploy/: thawed\n"));
     for finished in older.map(Running::finish) {
         assert_eq!(finished.code, 75);
         assert_eq!(finished.output, "");
@@ -230,11 +230,15 @@ fn a_promotion_names_what_follows_and_offers_to_freeze_the_key() {
     assert_has(&check(&server, &skip, 0), &["later (ticket", way_out]);
     assert_eq!(older.finish().code, 75);
 
-    assert!(!check(&server, "thaw deploy/", 0).contains("proceed"));
+    assert!(!check(&server, "thaw deploy/ --owner ann", 0).contains("proceed"));
     assert_has(&check(&server, "thaw deploy/web", 75), &[way_out]);
     assert_has(
         &check(&server, "thaw --key deploy/web", 0),
-        &["once no holder blocks them", "later (ticket", "sequence=7"],
+        &[
+            "1 key will proceed once no holder blocks them",
+            "later (ticket",
+            "sequence=7",
+        ],
     );
 }
 

@@ -14,6 +14,7 @@ mod exit_status;
 mod freezes;
 mod help;
 mod history;
+mod holds;
 mod host_names;
 mod interruptions;
 mod invited_rights;

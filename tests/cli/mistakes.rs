@@ -9,7 +9,7 @@ use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::programs::serve_command;
 
 use crate::jobs::check;
-use crate::running::{Running, assert_has, paste};
+use crate::running::{Running, assert_has};
 
 fn messages(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -199,14 +199,28 @@ fn a_pattern_or_list_is_rejected_unless_it_is_meant_literally() {
     assert_has(&check(&server, "ls stage/* --literal", 0), &["stage/*"]);
     check(&server, &format!("freeze cn=ann,dc=example/ {block}"), 0);
 
-    // Undoing needs no option, and a suggested command includes it.
-    paste(&server, &check(&server, "thaw eu/,us/", 0), "freeze");
-    paste(&server, &check(&server, "thaw --key eu/", 0), "freeze");
-    paste(
-        &server,
-        &check(&server, "release stage/ --reason=r --owner=bob", 0),
-        "hold",
-    );
+    // Undoing needs no option.
+    for line in ["thaw eu/,us/", "thaw --key eu/", "release stage/ --reason=r"] {
+        check(&server, line, 0);
+    }
+}
+
+#[test]
+fn a_listing_accepts_every_key_without_a_wildcard() {
+    let server = ServerProcess::start();
+    for key in ["tiles/12,34", "Smith, J", "${name}/a", "padded "] {
+        let run = |words: &[&str]| {
+            let output = server.run(&[words, &[key]].concat());
+            assert_eq!(exit_code(&output), 0, "{words:?}: {output:?}");
+            String::from_utf8(output.stdout).expect("text")
+        };
+        run(&["lock", "--detach"]);
+        assert_has(&run(&["ls"]), &[key]);
+        run(&["history", "--prefix"]);
+        run(&["freezes"]);
+        run(&["pool", "ls"]);
+        assert_eq!(exit_code(&server.run(&["wait", key])), 64);
+    }
 }
 
 #[test]

@@ -188,7 +188,7 @@ fn a_hotfix_passes_a_freeze() {
     let mut messages = BufReader::new(first.stderr.as_mut().expect("a pipe")).lines();
     assert!(messages.any(|it| it.is_ok_and(|it| it.contains("frozen by ann") && it.contains("bob promoted hotfix"))));
     assert!(check(&server, "thaw deploy/web", 75).contains("deploy/: still frozen"));
-    check(&server, "thaw deploy/", 0);
+    check(&server, "thaw deploy/ --owner ann", 0);
     assert_eq!(
         wait_for_state(&server, "deploy/web", 1, 1)["holders"][0]["owner"],
         "first"
@@ -225,7 +225,11 @@ fn reservations_keep_their_members_across_a_restart() {
     check(&server, "pool set staging --members a,b,c", 0);
     let first = check(&server, "hold staging --permits 2 --for 1h --reason demo", 0);
     assert_has(&first, &["reserved a,b until"]);
-    let second = check(&server, "hold staging --permits 2 --for 1h --reason training", 0);
+    let second = check(
+        &server,
+        "hold staging --permits 2 --for 1h --reason training --queue",
+        0,
+    );
     assert_has(&second, &["the request is queued"]);
 
     let server = server.kill_and_restart(&store);

@@ -27,7 +27,7 @@ fn unlocking_a_running_job_is_no_success() {
     let token = &show(&server, "job")["holders"][0]["fencing_token"];
     assert_has(
         &check(&server, &format!("unlock job --token {token}"), 64),
-        &["released without a success", "may still be running"],
+        &["released without a success"],
     );
     assert_eq!(job.finish().code, 76);
     assert_eq!(check(&server, "lock job --once today echo ran", 0), "ran\n");

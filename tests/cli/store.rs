@@ -95,7 +95,7 @@ fn a_backup_can_be_restored() {
 
     let server = ServerProcess::start_with(&format!("file:{}", text("restored")), "127.0.0.1:0");
     let unlocked = stdout_of(server.run(&["unlock", "key 7", "--token", &before.get(7).expect("taken").to_string()]));
-    assert!(unlocked.contains("unlocked and reported a success"), "{unlocked}");
+    assert!(unlocked.contains("unlocked without reporting"), "{unlocked}");
     end_pause(&server);
     let next = acquire(&server, "later");
     assert!(next > after, "token {next} must be greater than {after}");

@@ -10,7 +10,7 @@ use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
 use ticketlock_client::{Client, Guard, LostReason, OnDisconnect, Outcome, UnlockResult, Unlocked};
 
-use crate::jobs::check;
+use crate::jobs::{check, start};
 
 /// Returns a client that reaches the server through a proxy.
 async fn connect(server: &ServerProcess, plain_streams: bool) -> (Client, Proxy) {
@@ -127,7 +127,7 @@ fn only_a_job_needs_an_outcome() {
     for (key, option, status, message, result) in [
         ("once", "--once=monday", 64, "pass --succeeded or --failed", "failed"),
         ("sequence", "--sequence=7", 64, "pass --succeeded or --failed", "failed"),
-        ("plain", "--quiet", 0, "reported a success", "succeeded"),
+        ("plain", "--quiet", 0, "without reporting an outcome", "released"),
     ] {
         let token = check(&server, &format!("lock {key} {option} --detach --ttl 10m"), 0);
         let output = check(&server, &format!("unlock {key} --token {}", token.trim()), status);
@@ -140,4 +140,24 @@ fn only_a_job_needs_an_outcome() {
             "ran\n"
         );
     }
+}
+
+#[test]
+fn a_monitored_job_stays_overdue_until_an_unlock_reports_a_success() {
+    let server = start(&["--overdue-after=backup=1s"]);
+    wait_until("the job is overdue", || {
+        check(&server, "show backup", 0).contains("overdue")
+    });
+    let run = |option: &str| {
+        let token = check(&server, "lock backup --detach --ttl 10m", 0);
+        check(&server, &format!("unlock backup --token {}{option}", token.trim()), 0);
+        check(&server, "show backup", 0)
+    };
+
+    let shown = run("");
+    assert!(
+        shown.contains("overdue") && !shown.contains("latest success"),
+        "{shown}"
+    );
+    assert!(run(" --succeeded").contains("latest success"));
 }

@@ -9,21 +9,23 @@ use tokio::sync::mpsc;
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn freeze_replaces_the_freeze_of_another_operator() {
+async fn a_freeze_stands_beside_that_of_another_operator() {
     let server = start_server(config(|_| {})).await;
     let client = server.client("ops").await;
     let scope = FreezeScope::Key("k".to_owned());
     client.freeze(&scope, HOUR, "release", "ann").await.expect("frozen");
 
-    let rejected = client.freeze_no_replace(&scope, HOUR, "incident", "bob").await;
-    assert_eq!(rejected.expect_err("rejected").reason(), "ALREADY_FROZEN");
-
-    let frozen = client.freeze(&scope, HOUR, "incident", "bob").await.expect("replaced");
+    let frozen = client.freeze(&scope, HOUR, "incident", "bob").await.expect("frozen");
     assert_eq!(frozen.freeze.scope, scope);
     assert_eq!(frozen.freeze.reason, "incident");
     assert_eq!(frozen.freeze.by, "bob");
-    assert_eq!(frozen.replaced.expect("the first freeze").by, "ann");
+    assert_eq!(frozen.replaced, None);
     assert!(frozen.scope.is_none());
+
+    let rejected = client.thaw(&scope, "", "eve").await;
+    assert_eq!(rejected.expect_err("rejected").reason(), "FREEZE_ID_REQUIRED");
+    let thawed = client.thaw_by_id(&scope, &frozen.freeze.id, "", "eve").await;
+    assert_eq!(thawed.expect("thawed").remaining, frozen.others);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Goal: the server knows whether a client has detached its lock, and a client knows who has released it.
+//! Goal: an unlock by token records only a reported outcome, and a client knows who has released its lock.
 
 use test_support::cli_server::ServerProcess;
 use test_support::proxy::{Link, Proxy};
@@ -13,11 +13,8 @@ fn unlock_by_command(server: &ServerProcess, key: &str, token: &str) {
     assert!(unlocked.status.success(), "{unlocked:?}");
 }
 
-/// The result is the same while the program is connected, and after both the program and the server were killed.
-pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = format!("file:{}", folder.path().join("store").display());
-    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+pub fn only_a_reported_success_is_recorded(language: Language) {
+    let server = ServerProcess::start();
     let mut agent = Agent::start(language, &server.endpoint);
     let working = agent.ask("lock working working 600000 - record_run", "granted");
     let passed = agent.ask("lock passed passed 600000 - record_run detach", "detached");
@@ -27,19 +24,10 @@ pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
     let reported = agent.ask("lock reported reported 600000 - record_run detach", "detached");
     agent.ask(&format!("unlock_token reported reported {reported}"), "released");
 
-    let crashed = agent.ask("lock crashed crashed 600000 - record_run", "granted");
-    let left = agent.ask("lock left left 600000 - record_run detach", "detached");
-    drop(agent);
-    let server = server.kill_and_restart(&store);
-    unlock_by_command(&server, "crashed", &crashed);
-    unlock_by_command(&server, "left", &left);
-
     for (key, result) in [
-        ("working", "failed"),
-        ("crashed", "failed"),
-        ("passed", "succeeded"),
+        ("working", "released"),
+        ("passed", "released"),
         ("reported", "succeeded"),
-        ("left", "succeeded"),
     ] {
         let history = String::from_utf8(server.run(&["history", key]).stdout).expect("text");
         assert!(history.lines().any(|line| line.starts_with(result)), "{key}: {history}");

@@ -303,7 +303,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_holder_is_asked_for_its_lock,
     a_lock_is_left_to_another_process,
     only_a_confirmed_lock_is_detached,
-    only_a_detached_job_succeeds_by_its_token,
+    only_a_reported_success_is_recorded,
     a_detached_job_with_an_id_needs_an_outcome,
     a_lost_lock_is_not_detached,
     a_repeated_unlock_knows_who_has_released,

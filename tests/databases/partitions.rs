@@ -165,10 +165,7 @@ fn freezes_and_pools_follow_their_keys() {
         );
         ask(&third, "pool remove ci/staging", 0);
         let default = it.serve("default");
-        assert!(ask(&default, "freeze c --for 1h --reason x", 0).contains("NOT frozen"));
-        ["thaw c", "thaw ci"]
-            .into_iter()
-            .for_each(|line| drop(ask(&default, line, 0)));
+        ask(&default, "thaw ci", 0);
         it.run("move ci/ default", 0);
         ask(&default, "lock ci/staging --wait 60s true", 0);
         ask(&default, "pool show ci/staging", 75);
@@ -279,6 +276,81 @@ fn a_thaw_ends_the_parts_that_have_moved() {
     });
     ask(&shop, "thaw deploy/", 0);
     assert!(runs(&shop, "deploy/shop/web"));
+}
+
+/// Returns the IDs of a server's freezes, sorted.
+fn freeze_ids(server: &ServerProcess) -> Vec<String> {
+    let output = wait_until("the server lists its freezes", || {
+        Some(server.run(&["freezes", "-o", "json"])).filter(|output| output.status.success())
+    });
+    let freezes = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
+    let mut ids = Vec::from_iter(freezes.map(|freeze| freeze.expect("JSON")["id"].to_string()));
+    ids.sort();
+    ids
+}
+
+#[test]
+fn freezes_of_the_same_keys_survive_a_move_and_a_failover() {
+    for kind in [DatabaseKind::Postgres, DatabaseKind::Etcd] {
+        let database = Database::start(kind, None);
+        let it = Installation::new(&database, kind, "it");
+        let [default, eu] = ["default", "eu"].map(|name| it.serve(name));
+        ask(&default, "freeze deploy/ --for 3d --reason release --owner ann", 0);
+        ask(&default, "freeze deploy/ --for 1h --reason incident --owner bob", 0);
+        ask(&default, "freeze deploy/eu/ --for 2h --reason audit --owner eve", 0);
+        let ids = freeze_ids(&default);
+
+        it.run("move deploy/eu/ eu", 0);
+        assert_eq!(freeze_ids(&eu), ids);
+        let standby = ServerProcess::start_with(&it.store("eu"), "127.0.0.1:0");
+        drop(eu);
+        wait_until("the standby has taken over", || {
+            standby.run(&["health"]).status.success()
+        });
+        assert_eq!(freeze_ids(&standby), ids);
+
+        ask(&standby, "thaw deploy/ --owner ann", 0);
+        ask(&standby, "thaw deploy/eu/ --owner eve", 0);
+        for (server, key) in [(&default, "deploy/us/web"), (&standby, "deploy/eu/web")] {
+            assert!(ask(server, &format!("lock {key} --no-wait true"), 75).contains("incident"));
+        }
+        ask(&standby, "thaw deploy/ --owner bob", 0);
+        assert!(runs(&default, "deploy/us/web") && runs(&standby, "deploy/eu/web"));
+    }
+}
+
+#[test]
+fn freeze_and_thaw_reach_every_partition_or_fail() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let [default, eu, us] = ["default", "eu", "us"].map(|name| it.serve(name));
+    it.run("move eu/ eu", 0);
+    it.run("move us/ us", 0);
+    let counts = |servers: &[&ServerProcess]| Vec::from_iter(servers.iter().map(|server| freeze_ids(server).len()));
+    let freeze = "freeze --all --for 1h --reason release";
+
+    ask(&default, freeze, 0);
+    assert_eq!(counts(&[&default, &eu, &us]), [1, 1, 1]);
+    assert!(ask(&eu, "thaw --all --this-partition", 0).contains("not in these partitions: default, us"));
+    assert_eq!(counts(&[&default, &eu, &us]), [1, 0, 1]);
+    ask(&default, "thaw eu/ --this-partition", 64);
+
+    // A rejection by the first partition does not keep the thaw from the others.
+    ask(&eu, &format!("{freeze} --this-partition --owner bob"), 0);
+    assert!(ask(&eu, "thaw --all", 64).contains("partition eu: "));
+    assert_eq!(counts(&[&default, &eu, &us]), [0, 1, 0]);
+    ask(&default, "thaw --all --owner bob", 0);
+    ask(&default, "thaw --all", 75);
+
+    drop(eu);
+    for (line, left) in [(freeze, 1), ("thaw --all", 0)] {
+        let output = ask(&default, line, 69);
+        assert!(
+            output.contains("partition eu: ") && !output.contains("partition us"),
+            "{output}"
+        );
+        assert_eq!(counts(&[&default, &us]), [left, left]);
+    }
 }
 
 #[test]

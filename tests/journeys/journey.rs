@@ -17,7 +17,7 @@ use crate::json::texts;
 use crate::operator::Operator;
 use crate::plan::{JOB_FAILED, Plan, SKIP_CODE};
 use crate::program::{Line, Program};
-use crate::record::{Answer, Fault, Hold, Journey, LOSS_MESSAGE, Unlock};
+use crate::record::{Answer, Fault, Hold, Journey, LOSS_MESSAGE, NO_OUTCOME, Unlock};
 use crate::site::{UNAVAILABLE, has_lacked_outcome};
 use crate::table::TABLE;
 use crate::traveller::{Interface, Traveller};
@@ -374,7 +374,7 @@ impl Guide<'_> {
             false if random.u32(..3) == 0 => ("unlock_succeeded", "SUCCESS"),
             false if self.journey.plan.depends_on_runs() && random.bool() => ("unlock_succeeded", "SUCCESS"),
             false if self.journey.plan.depends_on_runs() => ("unlock", "FAILURE"),
-            false => ("unlock", "SUCCESS"),
+            false => ("unlock", NO_OUTCOME),
         };
         let sent_at = now();
         let (code, _) = self.run_step(step);

@@ -2,7 +2,8 @@
 //!
 //! Real programs use real servers in rounds. In a round, each [`traveller`] makes one [`journey`] after the other on the same five keys,
 //! with options that a [`plan`] draws from the [`table`]. Meanwhile, an [`operator`] acts and the [`site`] has faults. On further keys,
-//! each [`trial`] finds out if "free" is true. Then the [`judge`] reads the [`record`], and only excuses the [`allowances`].
+//! each [`trial`] finds out if "free" is true, and two [`colleagues`] freeze and thaw. Then the [`judge`] reads the [`record`], and only
+//! excuses the [`allowances`].
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
@@ -15,6 +16,7 @@
 
 mod allowances;
 mod clock;
+mod colleagues;
 mod coverage;
 mod history;
 mod journey;
@@ -128,6 +130,15 @@ fn play_round(site: &Site, keys: &Keys, end: Duration, random: &mut Rng) -> Roun
                 operator.act(keys, &mut random.fork());
             });
         });
+        for name in colleagues::NAMES {
+            let random = random.fork();
+            scope.spawn(move || {
+                repeat(end, 2 * pause_ms_max, random, |random| {
+                    let commands = colleagues::take_turn(site, name, &keys.key("colleagues/"), random);
+                    round.lock().freeze_commands.extend(commands);
+                });
+            });
+        }
         for closure in &TABLE.closures {
             scope.spawn(move || {
                 let result = trial::close(site, &keys.key(closure.name), closure);

@@ -21,6 +21,9 @@ pub const REVOKE_WITHIN: Duration = Duration::from_secs(1);
 /// The command says this if its job has lost the lock. A lock that "was lost before it was used" is an earlier one.
 pub const LOSS_MESSAGE: &str = "the lock was lost:";
 
+/// `HistoryEntry::outcome` for a lock that was released without an outcome.
+pub const NO_OUTCOME: &str = "";
+
 #[derive(Default)]
 pub struct Round {
     pub journeys: Vec<Journey>,
@@ -30,6 +33,7 @@ pub struct Round {
     pub power_losses: Vec<PowerLoss>,
     pub trials: Vec<Trial>,
     pub closures: Vec<Closure>,
+    pub freeze_commands: Vec<FreezeCommand>,
     /// What `ticketlock history` printed after the round.
     pub history: Vec<HistoryEntry>,
     /// The journeys that still had a ticket then.
@@ -202,6 +206,31 @@ impl Act {
         let has_id = plan.once().is_some() && plan.once() == self.forgotten_id.as_deref();
         has_id || self.lowered_to.is_some_and(|number| plan.sequence() > Some(number))
     }
+}
+
+/// A command of one of the two operators who freeze and thaw the same keys.
+pub struct FreezeCommand {
+    pub operator: String,
+    pub effect: FreezeEffect,
+    pub sent_at: Time,
+    /// `None` if no server has answered, so that the command can take effect at any later time.
+    pub answered_at: Option<Time>,
+    pub story: String,
+}
+
+impl FreezeCommand {
+    pub fn precedes(&self, other: &Self) -> bool {
+        self.answered_at.is_some_and(|answered_at| answered_at < other.sent_at)
+    }
+}
+
+/// The texts are the IDs of freezes. A thaw also counts if no server has answered it.
+pub enum FreezeEffect {
+    Set(String),
+    LiftedOwn,
+    Lifted(String),
+    Listed(Vec<String>),
+    None,
 }
 
 /// A waiter that `ticketlock show` printed.
@@ -379,7 +408,7 @@ impl Round {
 
     /// Returns true if a freeze, a manual hold or a change of a pool has certainly applied between two times.
     pub fn lasts_throughout(&self, act: &Act, from: Time, until: Time) -> bool {
-        // The next action can replace a freeze, or let a ticket pass it.
+        // The next action can let a ticket pass a freeze, or change the pool again.
         let next = self
             .acts_on(&act.key)
             .find(|next| next.sent_at > act.sent_at && next.token.is_none());

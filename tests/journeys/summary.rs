@@ -6,7 +6,7 @@ use std::fmt;
 use crate::allowances;
 use crate::journey::is_interruption;
 use crate::plan::KEY_NAMES;
-use crate::record::{HistoryEntry, Journey, Round};
+use crate::record::{FreezeEffect, HistoryEntry, Journey, Round};
 use crate::table::{RequestOption, TABLE};
 use crate::traveller::Interface;
 
@@ -45,6 +45,15 @@ impl Summary {
         }
         for act in round.acts.iter().filter(|act| act.has_succeeded) {
             *self.actions.entry(act.name).or_default() += 1;
+        }
+        for command in &round.freeze_commands {
+            let name = match command.effect {
+                FreezeEffect::Set(_) => "own_freeze",
+                FreezeEffect::LiftedOwn => "own_thaw",
+                FreezeEffect::Lifted(_) => "thaw_by_id",
+                FreezeEffect::Listed(_) | FreezeEffect::None => continue,
+            };
+            *self.actions.entry(name).or_default() += 1;
         }
         for entry in &round.history {
             *self.ends.entry(name_of_end(entry)).or_default() += 1;

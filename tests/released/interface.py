@@ -109,7 +109,13 @@ REQUESTS = """\
 
 
 # Lines of the baseline release that were broken on purpose. Each needs an upgrade step in the changelog.
-BROKEN: set[str] = set()
+BROKEN: set[str] = {
+    "errors => ALREADY_FROZEN ALREADY_EXISTS",
+    "option of freeze => --no-replace",
+    "ticketlock unlock d --token 1 -o json => .was_connected bool",
+    "ticketlock unlock d --token TOKEN -o json => .was_connected bool",
+    "ticketlock unlock e --token TOKEN --failed 'half done' -o json => .was_connected bool",
+}
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:

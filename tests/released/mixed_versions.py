@@ -229,6 +229,31 @@ class DowngradeTest(UpgradeTest):
     def test_a_lease_that_had_no_commit_is_kept(self) -> None:
         stored_hand_over.check(self.folder, RELEASED)
 
+    def test_the_longest_of_several_freezes_outlives_an_unrelated_freeze(self) -> None:
+        store = f"file:{self.folder}"
+
+        def operators(server: Server) -> list[str]:
+            listed = stored_extras.command(PRESENT, server, "freezes deploy/ -o json")
+            return [json.loads(line)["by"] for line in listed.splitlines()]
+
+        with Server(PRESENT, store) as server:
+            for owner, duration in [("bob", "1h"), ("ann", "3d"), ("eve", "2h")]:
+                line = f"freeze deploy/ --for={duration} --reason=x --owner={owner}"
+                stored_extras.command(PRESENT, server, line)
+        with Server(RELEASED, store) as server:
+            stored_extras.command(RELEASED, server, "freeze other/ --for=1h --reason=x")
+            self.assertEqual(operators(server), ["ann"])
+            self.assertEqual(
+                stored_extras.try_command(server, "deploy/a"), "is refused"
+            )
+        with Server(PRESENT, store) as server:
+            self.assertEqual(operators(server)[0], "ann")
+            # The old CLI has no IDs, and selects a colleague's freeze by its owner.
+            refused = run(RELEASED, "thaw", "deploy/", env=server.environment)
+            self.assertIn("by ann", refused.stderr)
+            stored_extras.command(RELEASED, server, "thaw deploy/ --owner=ann")
+            self.assertNotIn("ann", operators(server))
+
 
 class RollingUpgradeTest(unittest.TestCase):
     """Clients hold locks and wait for them while the servers change their version."""

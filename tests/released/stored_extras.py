@@ -126,7 +126,9 @@ def fill(program: Path, server: Server) -> None:
 def write_holds_and_ages(program: Path, server: Server) -> None:
     command(program, server, "hold manual --for=1d --reason=repair --owner=ann")
     command(program, server, "extend manual --for=3d --reason=longer --owner=ann")
-    command(program, server, "hold manual --for=5d --reason=move --owner=bob")
+    # The CLI of 0.13.0 never waits, and has no option for that.
+    queue = "--queue" if program == PRESENT else ""
+    command(program, server, f"hold manual --for=5d --reason=move --owner=bob {queue}")
     first_event(server, key="aged", owner="ann")
     first_event(server, key="aged", owner="bob")
 

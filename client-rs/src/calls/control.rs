@@ -26,8 +26,8 @@ impl Client {
     /// Freezes a key or prefix: the server grants no new locks on it for `duration` (at most 30 days). Use this to
     /// pause deployments, for example.
     ///
-    /// Current holders keep their locks. Waiters see `reason` and the operator name `by`. The result describes the new
-    /// freeze, the keys it covers, and any earlier freeze of `scope` that it replaced.
+    /// Current holders keep their locks. Waiters see `reason` and the operator name `by`. If a freeze with the same
+    /// `scope`, `reason` and `by` exists, this call updates it. All other freezes stay as they are.
     ///
     /// If the keyspace is partitioned across servers, only the connected server's keys are frozen. [`Frozen::scope`]
     /// lists the other partitions.
@@ -35,9 +35,9 @@ impl Client {
     /// # Errors
     /// Fails if an argument is invalid, permission is denied, or the server does not respond.
     ///
-    /// Fails with `WOULD_SHORTEN_FREEZE` if `scope` is already frozen for longer. Use
-    /// [`freeze_at_least`](Self::freeze_at_least) to keep that freeze, or [`shorten_freeze`](Self::shorten_freeze) to
-    /// replace it.
+    /// Fails with `WOULD_SHORTEN_FREEZE` if the update would make your freeze expire earlier. Use
+    /// [`freeze_at_least`](Self::freeze_at_least) to keep its expiry, or [`shorten_freeze`](Self::shorten_freeze) to
+    /// shorten it.
     pub async fn freeze(
         &self,
         scope: &FreezeScope,
@@ -52,43 +52,20 @@ impl Client {
         self.send_freeze(scope, request).await
     }
 
-    /// Blocks new grants on a key or prefix for `duration`, like [`freeze`](Self::freeze), unless that would replace
-    /// someone else's block (a freeze).
+    /// Blocks new grants on a key or prefix for `duration`, like [`freeze`](Self::freeze), even if your existing block
+    /// (a freeze) then ends earlier. No lock is granted in between.
     ///
     /// # Errors
-    /// `ALREADY_FROZEN` if the same scope is frozen with a different operator or reason, and the same errors as
-    /// `freeze`.
-    pub async fn freeze_no_replace(
-        &self,
-        scope: &FreezeScope,
-        duration: Duration,
-        reason: &str,
-        by: &str,
-    ) -> Result<Frozen, Error> {
-        let request = v1::FreezeRequest {
-            no_replace: true,
-            duration: Some(convert::duration_to_wire(duration)),
-            ..freeze_request(scope, reason, by)
-        };
-        self.send_freeze(scope, request).await
-    }
-
-    /// Blocks new grants on a key or prefix for `duration`, like [`freeze`](Self::freeze), even if that ends an
-    /// existing block (a freeze) earlier. No lock is granted in between. `no_replace` works as in
-    /// [`freeze_no_replace`](Self::freeze_no_replace).
-    ///
-    /// # Errors
-    /// The same errors as `freeze`, except for `WOULD_SHORTEN_FREEZE`.
+    /// The same errors as `freeze`, except for `WOULD_SHORTEN_FREEZE`. If another freeze of `scope` outlasts yours, the
+    /// call sets your freeze and then fails with `STILL_FROZEN`.
     pub async fn shorten_freeze(
         &self,
         scope: &FreezeScope,
         duration: Duration,
-        no_replace: bool,
         reason: &str,
         by: &str,
     ) -> Result<Frozen, Error> {
         let request = v1::FreezeRequest {
-            no_replace,
             shorten: true,
             duration: Some(convert::duration_to_wire(duration)),
             ..freeze_request(scope, reason, by)
@@ -98,11 +75,11 @@ impl Client {
 
     /// Blocks new grants on a key or prefix for at least `duration`, without shortening an existing block (a freeze).
     ///
-    /// If `scope` is already frozen for longer, that freeze stays in place. Otherwise, this works like
+    /// If your freeze with the same `scope` and `reason` lasts longer, it stays as it is. Otherwise, this works like
     /// [`freeze`](Self::freeze).
     ///
     /// # Errors
-    /// The same errors as [`thaw`](Self::thaw).
+    /// The same errors as [`thaw_by_id`](Self::thaw_by_id).
     pub async fn freeze_at_least(
         &self,
         scope: &FreezeScope,
@@ -123,18 +100,35 @@ impl Client {
         ))
     }
 
-    /// Lifts a [freeze](Freeze), an operator's temporary block on new grants, before it expires.
+    /// Lifts your [freeze](Freeze), a temporary block on new grants, before it expires.
     ///
-    /// `scope` must be exactly the key or prefix that was frozen. Other freezes that cover the same keys stay in place.
+    /// `scope` must be exactly the key or prefix that was frozen, and `by` the name that froze it. Other freezes that
+    /// cover the same keys stay in place.
     ///
     /// # Errors
     /// Fails if an argument is invalid, permission is denied, or the server does not respond.
+    ///
+    /// Fails with `FREEZE_ID_REQUIRED` if `scope` has freezes, but none or several of them are yours. Use
+    /// [`thaw_by_id`](Self::thaw_by_id) to select one.
     pub async fn thaw(&self, scope: &FreezeScope, reason: &str, by: &str) -> Result<Thawed, Error> {
+        self.send_thaw(scope, None, reason, by).await
+    }
+
+    /// Lifts the [freeze](Freeze) of `scope` that has this [`id`](Freeze::id), whichever operator set it.
+    ///
+    /// # Errors
+    /// Fails if an argument is invalid, permission is denied, or the server does not respond.
+    pub async fn thaw_by_id(&self, scope: &FreezeScope, id: &str, reason: &str, by: &str) -> Result<Thawed, Error> {
+        self.send_thaw(scope, Some(id), reason, by).await
+    }
+
+    async fn send_thaw(&self, scope: &FreezeScope, id: Option<&str>, reason: &str, by: &str) -> Result<Thawed, Error> {
         let request = v1::ThawRequest {
             prefix: Some(scope.text().to_owned()),
             is_exact: matches!(scope, FreezeScope::Key(_)),
             reason: reason.to_owned(),
             by: by.to_owned(),
+            id: id.map(str::to_owned),
         };
         Ok(convert::control::thawed(
             self.operate(THAW, scope.text(), request).await?,
@@ -167,7 +161,7 @@ impl Client {
     /// with its first 20 members.
     ///
     /// # Errors
-    /// The same errors as [`thaw`](Self::thaw).
+    /// The same errors as [`thaw_by_id`](Self::thaw_by_id).
     pub async fn set_pool(&self, key: &str, size: PoolSize, reason: &str, by: &str) -> Result<Pool, Error> {
         let (members, capacity) = match size {
             PoolSize::Members(names) => (names, 0),
@@ -191,7 +185,7 @@ impl Client {
     /// anyone new.
     ///
     /// # Errors
-    /// The same errors as [`thaw`](Self::thaw).
+    /// The same errors as [`thaw_by_id`](Self::thaw_by_id).
     pub async fn set_member(
         &self,
         key: &str,
@@ -214,7 +208,7 @@ impl Client {
     /// Deletes the [pool](Pool) (a semaphore with named permits) on `key`. Returns false if the key has no pool.
     ///
     /// # Errors
-    /// `POOL_IN_USE` if a client holds or is waiting for its permits, and the same errors as [`thaw`](Self::thaw).
+    /// `POOL_IN_USE` if a client holds or is waiting for its permits, and the same errors as [`thaw_by_id`](Self::thaw_by_id).
     pub async fn remove_pool(&self, key: &str, reason: &str, by: &str) -> Result<bool, Error> {
         let request = v1::RemovePoolRequest {
             key: key.to_owned(),
@@ -278,7 +272,7 @@ impl Client {
     /// requests that were overtaken, which stay queued, or `None` if `ticket` is not waiting for `key`.
     ///
     /// # Errors
-    /// The same errors as [`thaw`](Self::thaw).
+    /// The same errors as [`thaw_by_id`](Self::thaw_by_id).
     pub async fn promote(&self, key: &str, ticket: u64, reason: &str, by: &str) -> Result<Option<Promoted>, Error> {
         let request = promote_request(key, ticket, reason, by);
         Ok(convert::control::promoted(self.operate(PROMOTE, key, request).await?))
@@ -310,7 +304,7 @@ impl Client {
     /// with `reason` and the operator name `by`.
     ///
     /// # Errors
-    /// The same errors as [`thaw`](Self::thaw). It is not an error if no success matches.
+    /// The same errors as [`thaw_by_id`](Self::thaw_by_id). It is not an error if no success matches.
     pub async fn forget(&self, key: &str, what: &Forget, reason: &str, by: &str) -> Result<Forgotten, Error> {
         let (once, lower_to) = match what {
             Forget::Once(id) => (Some(id.clone()), None),

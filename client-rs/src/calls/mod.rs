@@ -41,8 +41,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct UnlockReport {
     /// Whether the lock was released.
     pub result: UnlockResult,
-    /// True if a failure was recorded because the lock was not detached, so its holder may still be running.
-    pub was_connected: bool,
     /// True if a failure was recorded because the lock belongs to a job, whose success has to be explicit.
     pub outcome_was_required: bool,
 }
@@ -178,47 +176,20 @@ impl Client {
         convert::unlock(self.send_unlock(self.unlock_request(key, token, outcome)).await?)
     }
 
-    /// Releases another process's lock by its fencing token, without recording a success for work that may still be
-    /// running.
-    ///
-    /// The recorded outcome depends on whether the holder handed the lock off with [`detach`](crate::Guard::detach):
-    ///
-    /// - If it did, the server records `outcome`, as [`unlock_token`](Self::unlock_token) does.
-    /// - If it did not, the server records a failure, and the `bool` in the result is true.
-    ///
-    /// # Errors
-    /// The same errors as `unlock_token`.
-    pub async fn unlock_for_holder(
-        &self,
-        key: &str,
-        token: u64,
-        outcome: Outcome,
-    ) -> Result<(UnlockResult, bool), Error> {
-        let request = v1::UnlockRequest {
-            outcome_if_detached: true,
-            ..self.unlock_request(key, token, outcome)
-        };
-        let response = self.send_unlock(request).await?;
-        Ok((convert::unlock(response)?, response.was_connected))
-    }
-
     /// Releases another process's lock by its fencing token, for a caller that has not said whether the work succeeded.
     ///
-    /// This works like [`unlock_for_holder`](Self::unlock_for_holder) with a success, except that a job
-    /// ([`once`](crate::LockBuilder::once) or [`sequence`](crate::LockBuilder::sequence)) is recorded as failed.
-    /// A 0.12.0 server records the success of a detached job too.
+    /// The server records no outcome, except that a job with [`once`](crate::LockBuilder::once) or
+    /// [`sequence`](crate::LockBuilder::sequence) is recorded as failed.
     ///
     /// # Errors
     /// The same errors as [`unlock_token`](Self::unlock_token).
     pub async fn unlock_without_outcome(&self, key: &str, token: u64) -> Result<UnlockReport, Error> {
         let request = v1::UnlockRequest {
-            outcome_if_detached: true,
             outcome_is_default: true,
-            ..self.unlock_request(key, token, Outcome::success())
+            ..self.unlock_request(key, token, Outcome::default())
         };
         let response = self.send_unlock(request).await?;
         Ok(UnlockReport {
-            was_connected: response.was_connected,
             outcome_was_required: response.outcome_was_required,
             result: convert::unlock(response)?,
         })

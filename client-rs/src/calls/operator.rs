@@ -288,8 +288,8 @@ impl Client {
     /// Makes a lock taken with [`hold`](Self::hold) or [`reserve`](Self::reserve) expire `duration` from now. Returns
     /// the new expiry time, or `None` if the lock was not found.
     ///
-    /// `ticket` is the lock's [`ManualHold::ticket`]. You can pass `None` if the key has only one such lock, or if this
-    /// is your only reservation on the key.
+    /// `ticket` is the lock's [`ManualHold::ticket`]. You can pass `None` if it is the only such lock that `by` has on
+    /// the key.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
@@ -318,8 +318,8 @@ impl Client {
     /// Releases a lock taken with [`hold`](Self::hold) or [`reserve`](Self::reserve), or cancels it if it is still
     /// queued. Returns `None` if the lock was not found.
     ///
-    /// `ticket` is the lock's [`ManualHold::ticket`]. You can pass `None` if the key has only one such lock, or if this
-    /// is your only reservation on the key.
+    /// `ticket` is the lock's [`ManualHold::ticket`]. You can pass `None` if it is the only such lock that `by` has on
+    /// the key.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).

@@ -11,6 +11,7 @@ pub(crate) fn frozen(wire: v1::FreezeResponse) -> Frozen {
         freeze: freeze(wire.freeze.unwrap_or_default()),
         is_kept: wire.is_kept,
         replaced: wire.replaced.map(freeze),
+        others: wire.others.into_iter().map(freeze).collect(),
         covered: wire.covered.map(frozen_keys),
         scope: wire.scope.map(scope),
     }

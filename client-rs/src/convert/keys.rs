@@ -105,6 +105,7 @@ pub(crate) fn freeze(wire: v1::Freeze) -> Freeze {
         FreezeScope::Prefix(wire.prefix)
     };
     Freeze {
+        id: wire.id,
         scope,
         by: wire.by,
         reason: wire.reason,

@@ -200,9 +200,11 @@ pub(crate) fn unknown_answer(what: &str) -> Error {
 }
 
 pub(crate) fn scope(wire: v1::PartitionScope) -> PartitionScope {
+    let others = wire.other_servers.into_iter();
     PartitionScope {
         partition: wire.partition,
         other_partitions: wire.other_partitions,
+        other_endpoints: others.map(|servers| (servers.partition, servers.endpoints)).collect(),
     }
 }
 

@@ -8,12 +8,14 @@ use crate::types::key_state::{Availability, Holder, LockInfo, Waiter};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Frozen {
-    /// The freeze now in effect.
+    /// Your freeze, as it is now.
     pub freeze: Freeze,
-    /// True if [`freeze_at_least`](crate::Client::freeze_at_least) kept an existing freeze because it expires later.
+    /// True if [`freeze_at_least`](crate::Client::freeze_at_least) left your freeze unchanged because it expires later.
     pub is_kept: bool,
-    /// The previous freeze of the same scope, if this call replaced one.
+    /// Your freeze as it was before, if this call updated it.
     pub replaced: Option<Freeze>,
+    /// Other freezes that also apply to some of the keys, at most 20.
+    pub others: Vec<Freeze>,
     /// The keys on which new grants are now blocked. `None` if the server failed to read them, in which case the
     /// freeze still applies.
     pub covered: Option<FrozenKeys>,

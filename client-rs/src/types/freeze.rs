@@ -25,6 +25,9 @@ impl FreezeScope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Freeze {
+    /// Selects this freeze in [`Client::thaw_by_id`](crate::Client::thaw_by_id). Empty if the server has
+    /// version 0.13.0.
+    pub id: String,
     /// The frozen keys.
     pub scope: FreezeScope,
     /// The name of the operator.

@@ -395,6 +395,8 @@ pub struct PartitionScope {
     pub partition: String,
     /// The other partitions that own keys with the requested prefix.
     pub other_partitions: Vec<String>,
+    /// The server URLs of each of `other_partitions`. Empty if the server has version 0.13.0.
+    pub other_endpoints: BTreeMap<String, Vec<String>>,
 }
 
 /// A server condition that slows clients down or can lead to an outage.

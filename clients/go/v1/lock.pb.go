@@ -2884,6 +2884,7 @@ type Freeze struct {
 	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
 	Reason        string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	Until         *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=until,proto3" json:"until,omitempty"`
+	Id            string                 `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2951,6 +2952,13 @@ func (x *Freeze) GetUntil() *timestamppb.Timestamp {
 		return x.Until
 	}
 	return nil
+}
+
+func (x *Freeze) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
 }
 
 type Promotion struct {
@@ -4147,6 +4155,7 @@ type PartitionScope struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Partition       string                 `protobuf:"bytes,1,opt,name=partition,proto3" json:"partition,omitempty"`
 	OtherPartitions []string               `protobuf:"bytes,2,rep,name=other_partitions,json=otherPartitions,proto3" json:"other_partitions,omitempty"`
+	OtherServers    []*PartitionServers    `protobuf:"bytes,3,rep,name=other_servers,json=otherServers,proto3" json:"other_servers,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -4195,6 +4204,65 @@ func (x *PartitionScope) GetOtherPartitions() []string {
 	return nil
 }
 
+func (x *PartitionScope) GetOtherServers() []*PartitionServers {
+	if x != nil {
+		return x.OtherServers
+	}
+	return nil
+}
+
+type PartitionServers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     string                 `protobuf:"bytes,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Endpoints     []string               `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartitionServers) Reset() {
+	*x = PartitionServers{}
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartitionServers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartitionServers) ProtoMessage() {}
+
+func (x *PartitionServers) ProtoReflect() protoreflect.Message {
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartitionServers.ProtoReflect.Descriptor instead.
+func (*PartitionServers) Descriptor() ([]byte, []int) {
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *PartitionServers) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *PartitionServers) GetEndpoints() []string {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
 type ExplainWaitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -4204,7 +4272,7 @@ type ExplainWaitRequest struct {
 
 func (x *ExplainWaitRequest) Reset() {
 	*x = ExplainWaitRequest{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[39]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4284,7 @@ func (x *ExplainWaitRequest) String() string {
 func (*ExplainWaitRequest) ProtoMessage() {}
 
 func (x *ExplainWaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[39]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4297,7 @@ func (x *ExplainWaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainWaitRequest.ProtoReflect.Descriptor instead.
 func (*ExplainWaitRequest) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExplainWaitRequest) GetKey() string {
@@ -4250,7 +4318,7 @@ type ExplainWaitResponse struct {
 
 func (x *ExplainWaitResponse) Reset() {
 	*x = ExplainWaitResponse{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[40]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4262,7 +4330,7 @@ func (x *ExplainWaitResponse) String() string {
 func (*ExplainWaitResponse) ProtoMessage() {}
 
 func (x *ExplainWaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[40]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4275,7 +4343,7 @@ func (x *ExplainWaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainWaitResponse.ProtoReflect.Descriptor instead.
 func (*ExplainWaitResponse) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExplainWaitResponse) GetSteps() []*WaitStep {
@@ -4312,7 +4380,7 @@ type WaitStep struct {
 
 func (x *WaitStep) Reset() {
 	*x = WaitStep{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[41]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4392,7 @@ func (x *WaitStep) String() string {
 func (*WaitStep) ProtoMessage() {}
 
 func (x *WaitStep) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[41]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4405,7 @@ func (x *WaitStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitStep.ProtoReflect.Descriptor instead.
 func (*WaitStep) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WaitStep) GetLock() *LockInfo {
@@ -4385,7 +4453,7 @@ type WatchLocksRequest struct {
 
 func (x *WatchLocksRequest) Reset() {
 	*x = WatchLocksRequest{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[42]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4465,7 @@ func (x *WatchLocksRequest) String() string {
 func (*WatchLocksRequest) ProtoMessage() {}
 
 func (x *WatchLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[42]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4478,7 @@ func (x *WatchLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchLocksRequest.ProtoReflect.Descriptor instead.
 func (*WatchLocksRequest) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchLocksRequest) GetPrefix() string {
@@ -4446,7 +4514,7 @@ type WatchLocksResponse struct {
 
 func (x *WatchLocksResponse) Reset() {
 	*x = WatchLocksResponse{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[43]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4526,7 @@ func (x *WatchLocksResponse) String() string {
 func (*WatchLocksResponse) ProtoMessage() {}
 
 func (x *WatchLocksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[43]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4539,7 @@ func (x *WatchLocksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchLocksResponse.ProtoReflect.Descriptor instead.
 func (*WatchLocksResponse) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WatchLocksResponse) GetShard() uint32 {
@@ -4581,7 +4649,7 @@ type SnapshotEnd struct {
 
 func (x *SnapshotEnd) Reset() {
 	*x = SnapshotEnd{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[44]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4593,7 +4661,7 @@ func (x *SnapshotEnd) String() string {
 func (*SnapshotEnd) ProtoMessage() {}
 
 func (x *SnapshotEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[44]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4606,7 +4674,7 @@ func (x *SnapshotEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotEnd.ProtoReflect.Descriptor instead.
 func (*SnapshotEnd) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 type Resync struct {
@@ -4617,7 +4685,7 @@ type Resync struct {
 
 func (x *Resync) Reset() {
 	*x = Resync{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[45]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +4697,7 @@ func (x *Resync) String() string {
 func (*Resync) ProtoMessage() {}
 
 func (x *Resync) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[45]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +4710,7 @@ func (x *Resync) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resync.ProtoReflect.Descriptor instead.
 func (*Resync) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 type LockEvent struct {
@@ -4668,7 +4736,7 @@ type LockEvent struct {
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[46]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4680,7 +4748,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[46]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4693,7 +4761,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *LockEvent) GetKind() LockEventKind {
@@ -4814,7 +4882,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[47]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4826,7 +4894,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[47]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4839,7 +4907,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetHistoryRequest) GetKey() string {
@@ -4891,7 +4959,7 @@ type GetHistoryResponse struct {
 
 func (x *GetHistoryResponse) Reset() {
 	*x = GetHistoryResponse{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[48]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4903,7 +4971,7 @@ func (x *GetHistoryResponse) String() string {
 func (*GetHistoryResponse) ProtoMessage() {}
 
 func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[48]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4916,7 +4984,7 @@ func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetHistoryResponse) GetEvents() []*PastEvent {
@@ -4972,7 +5040,7 @@ type HistoryGaps struct {
 
 func (x *HistoryGaps) Reset() {
 	*x = HistoryGaps{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[49]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +5052,7 @@ func (x *HistoryGaps) String() string {
 func (*HistoryGaps) ProtoMessage() {}
 
 func (x *HistoryGaps) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[49]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +5065,7 @@ func (x *HistoryGaps) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryGaps.ProtoReflect.Descriptor instead.
 func (*HistoryGaps) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HistoryGaps) GetRunsUntil() *timestamppb.Timestamp {
@@ -5035,7 +5103,7 @@ type PastEvent struct {
 
 func (x *PastEvent) Reset() {
 	*x = PastEvent{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[50]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5115,7 @@ func (x *PastEvent) String() string {
 func (*PastEvent) ProtoMessage() {}
 
 func (x *PastEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[50]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5128,7 @@ func (x *PastEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastEvent.ProtoReflect.Descriptor instead.
 func (*PastEvent) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PastEvent) GetTime() *timestamppb.Timestamp {
@@ -5117,7 +5185,7 @@ type RecordedRun struct {
 
 func (x *RecordedRun) Reset() {
 	*x = RecordedRun{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[51]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5197,7 @@ func (x *RecordedRun) String() string {
 func (*RecordedRun) ProtoMessage() {}
 
 func (x *RecordedRun) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[51]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5210,7 @@ func (x *RecordedRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedRun.ProtoReflect.Descriptor instead.
 func (*RecordedRun) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RecordedRun) GetOnce() string {
@@ -5187,7 +5255,7 @@ type JobRecord struct {
 
 func (x *JobRecord) Reset() {
 	*x = JobRecord{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[52]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5267,7 @@ func (x *JobRecord) String() string {
 func (*JobRecord) ProtoMessage() {}
 
 func (x *JobRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[52]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5280,7 @@ func (x *JobRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobRecord.ProtoReflect.Descriptor instead.
 func (*JobRecord) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JobRecord) GetLatestSuccess() *JobSummary {
@@ -5270,7 +5338,7 @@ type MonitoredJob struct {
 
 func (x *MonitoredJob) Reset() {
 	*x = MonitoredJob{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[53]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5350,7 @@ func (x *MonitoredJob) String() string {
 func (*MonitoredJob) ProtoMessage() {}
 
 func (x *MonitoredJob) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[53]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5363,7 @@ func (x *MonitoredJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MonitoredJob.ProtoReflect.Descriptor instead.
 func (*MonitoredJob) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MonitoredJob) GetKey() string {
@@ -5347,7 +5415,7 @@ type JobSummary struct {
 
 func (x *JobSummary) Reset() {
 	*x = JobSummary{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[54]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5359,7 +5427,7 @@ func (x *JobSummary) String() string {
 func (*JobSummary) ProtoMessage() {}
 
 func (x *JobSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[54]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5372,7 +5440,7 @@ func (x *JobSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobSummary.ProtoReflect.Descriptor instead.
 func (*JobSummary) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JobSummary) GetState() JobState {
@@ -5431,7 +5499,7 @@ type Correction struct {
 
 func (x *Correction) Reset() {
 	*x = Correction{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[55]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +5511,7 @@ func (x *Correction) String() string {
 func (*Correction) ProtoMessage() {}
 
 func (x *Correction) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[55]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +5524,7 @@ func (x *Correction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Correction.ProtoReflect.Descriptor instead.
 func (*Correction) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Correction) GetBy() string {
@@ -5509,7 +5577,7 @@ type GetServerInfoRequest struct {
 
 func (x *GetServerInfoRequest) Reset() {
 	*x = GetServerInfoRequest{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[56]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5521,7 +5589,7 @@ func (x *GetServerInfoRequest) String() string {
 func (*GetServerInfoRequest) ProtoMessage() {}
 
 func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[56]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5534,7 +5602,7 @@ func (x *GetServerInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetServerInfoRequest) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 type GetServerInfoResponse struct {
@@ -5563,7 +5631,7 @@ type GetServerInfoResponse struct {
 
 func (x *GetServerInfoResponse) Reset() {
 	*x = GetServerInfoResponse{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[57]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5575,7 +5643,7 @@ func (x *GetServerInfoResponse) String() string {
 func (*GetServerInfoResponse) ProtoMessage() {}
 
 func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[57]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5588,7 +5656,7 @@ func (x *GetServerInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetServerInfoResponse) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetServerInfoResponse) GetVersion() string {
@@ -5730,7 +5798,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5742,7 +5810,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[58]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5755,7 +5823,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ServerStatus) GetAddress() string {
@@ -5803,7 +5871,7 @@ type ServerWarning struct {
 
 func (x *ServerWarning) Reset() {
 	*x = ServerWarning{}
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5815,7 +5883,7 @@ func (x *ServerWarning) String() string {
 func (*ServerWarning) ProtoMessage() {}
 
 func (x *ServerWarning) ProtoReflect() protoreflect.Message {
-	mi := &file_ticketlock_v1_lock_proto_msgTypes[59]
+	mi := &file_ticketlock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5828,7 +5896,7 @@ func (x *ServerWarning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerWarning.ProtoReflect.Descriptor instead.
 func (*ServerWarning) Descriptor() ([]byte, []int) {
-	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_ticketlock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ServerWarning) GetKind() string {
@@ -6029,13 +6097,14 @@ const file_ticketlock_v1_lock_proto_rawDesc = "" +
 	"\ttime_left\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\btimeLeft\"t\n" +
 	"\vWaitDetails\x12-\n" +
 	"\x06freeze\x18\x01 \x01(\v2\x15.ticketlock.v1.FreezeR\x06freeze\x126\n" +
-	"\tpromotion\x18\x02 \x01(\v2\x18.ticketlock.v1.PromotionR\tpromotion\"\x95\x01\n" +
+	"\tpromotion\x18\x02 \x01(\v2\x18.ticketlock.v1.PromotionR\tpromotion\"\xa5\x01\n" +
 	"\x06Freeze\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x19\n" +
 	"\bis_exact\x18\x02 \x01(\bR\aisExact\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x120\n" +
-	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\"a\n" +
+	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x0e\n" +
+	"\x02id\x18\x06 \x01(\tR\x02id\"a\n" +
 	"\tPromotion\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\x04R\x06ticket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x0e\n" +
@@ -6150,10 +6219,14 @@ const file_ticketlock_v1_lock_proto_rawDesc = "" +
 	"\x11ListLocksResponse\x12-\n" +
 	"\x05locks\x18\x01 \x03(\v2\x17.ticketlock.v1.LockInfoR\x05locks\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x123\n" +
-	"\x05scope\x18\x03 \x01(\v2\x1d.ticketlock.v1.PartitionScopeR\x05scope\"Y\n" +
+	"\x05scope\x18\x03 \x01(\v2\x1d.ticketlock.v1.PartitionScopeR\x05scope\"\x9f\x01\n" +
 	"\x0ePartitionScope\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\tR\tpartition\x12)\n" +
-	"\x10other_partitions\x18\x02 \x03(\tR\x0fotherPartitions\"&\n" +
+	"\x10other_partitions\x18\x02 \x03(\tR\x0fotherPartitions\x12D\n" +
+	"\rother_servers\x18\x03 \x03(\v2\x1f.ticketlock.v1.PartitionServersR\fotherServers\"N\n" +
+	"\x10PartitionServers\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\tR\tpartition\x12\x1c\n" +
+	"\tendpoints\x18\x02 \x03(\tR\tendpoints\"&\n" +
 	"\x12ExplainWaitRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\"\x84\x01\n" +
 	"\x13ExplainWaitResponse\x12-\n" +
@@ -6443,7 +6516,7 @@ func file_ticketlock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_ticketlock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_ticketlock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_ticketlock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_ticketlock_v1_lock_proto_goTypes = []any{
 	(OnDisconnect)(0),             // 0: ticketlock.v1.OnDisconnect
 	(WaitReason)(0),               // 1: ticketlock.v1.WaitReason
@@ -6500,49 +6573,50 @@ var file_ticketlock_v1_lock_proto_goTypes = []any{
 	(*ListLocksRequest)(nil),      // 52: ticketlock.v1.ListLocksRequest
 	(*ListLocksResponse)(nil),     // 53: ticketlock.v1.ListLocksResponse
 	(*PartitionScope)(nil),        // 54: ticketlock.v1.PartitionScope
-	(*ExplainWaitRequest)(nil),    // 55: ticketlock.v1.ExplainWaitRequest
-	(*ExplainWaitResponse)(nil),   // 56: ticketlock.v1.ExplainWaitResponse
-	(*WaitStep)(nil),              // 57: ticketlock.v1.WaitStep
-	(*WatchLocksRequest)(nil),     // 58: ticketlock.v1.WatchLocksRequest
-	(*WatchLocksResponse)(nil),    // 59: ticketlock.v1.WatchLocksResponse
-	(*SnapshotEnd)(nil),           // 60: ticketlock.v1.SnapshotEnd
-	(*Resync)(nil),                // 61: ticketlock.v1.Resync
-	(*LockEvent)(nil),             // 62: ticketlock.v1.LockEvent
-	(*GetHistoryRequest)(nil),     // 63: ticketlock.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),    // 64: ticketlock.v1.GetHistoryResponse
-	(*HistoryGaps)(nil),           // 65: ticketlock.v1.HistoryGaps
-	(*PastEvent)(nil),             // 66: ticketlock.v1.PastEvent
-	(*RecordedRun)(nil),           // 67: ticketlock.v1.RecordedRun
-	(*JobRecord)(nil),             // 68: ticketlock.v1.JobRecord
-	(*MonitoredJob)(nil),          // 69: ticketlock.v1.MonitoredJob
-	(*JobSummary)(nil),            // 70: ticketlock.v1.JobSummary
-	(*Correction)(nil),            // 71: ticketlock.v1.Correction
-	(*GetServerInfoRequest)(nil),  // 72: ticketlock.v1.GetServerInfoRequest
-	(*GetServerInfoResponse)(nil), // 73: ticketlock.v1.GetServerInfoResponse
-	(*ServerStatus)(nil),          // 74: ticketlock.v1.ServerStatus
-	(*ServerWarning)(nil),         // 75: ticketlock.v1.ServerWarning
-	nil,                           // 76: ticketlock.v1.LockRequest.MetadataEntry
-	nil,                           // 77: ticketlock.v1.TryLockRequest.MetadataEntry
-	nil,                           // 78: ticketlock.v1.Holder.MetadataEntry
-	nil,                           // 79: ticketlock.v1.Waiter.MetadataEntry
-	nil,                           // 80: ticketlock.v1.LockEvent.MetadataEntry
-	nil,                           // 81: ticketlock.v1.GetServerInfoResponse.LimitsEntry
-	(*durationpb.Duration)(nil),   // 82: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 83: google.protobuf.Timestamp
+	(*PartitionServers)(nil),      // 55: ticketlock.v1.PartitionServers
+	(*ExplainWaitRequest)(nil),    // 56: ticketlock.v1.ExplainWaitRequest
+	(*ExplainWaitResponse)(nil),   // 57: ticketlock.v1.ExplainWaitResponse
+	(*WaitStep)(nil),              // 58: ticketlock.v1.WaitStep
+	(*WatchLocksRequest)(nil),     // 59: ticketlock.v1.WatchLocksRequest
+	(*WatchLocksResponse)(nil),    // 60: ticketlock.v1.WatchLocksResponse
+	(*SnapshotEnd)(nil),           // 61: ticketlock.v1.SnapshotEnd
+	(*Resync)(nil),                // 62: ticketlock.v1.Resync
+	(*LockEvent)(nil),             // 63: ticketlock.v1.LockEvent
+	(*GetHistoryRequest)(nil),     // 64: ticketlock.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),    // 65: ticketlock.v1.GetHistoryResponse
+	(*HistoryGaps)(nil),           // 66: ticketlock.v1.HistoryGaps
+	(*PastEvent)(nil),             // 67: ticketlock.v1.PastEvent
+	(*RecordedRun)(nil),           // 68: ticketlock.v1.RecordedRun
+	(*JobRecord)(nil),             // 69: ticketlock.v1.JobRecord
+	(*MonitoredJob)(nil),          // 70: ticketlock.v1.MonitoredJob
+	(*JobSummary)(nil),            // 71: ticketlock.v1.JobSummary
+	(*Correction)(nil),            // 72: ticketlock.v1.Correction
+	(*GetServerInfoRequest)(nil),  // 73: ticketlock.v1.GetServerInfoRequest
+	(*GetServerInfoResponse)(nil), // 74: ticketlock.v1.GetServerInfoResponse
+	(*ServerStatus)(nil),          // 75: ticketlock.v1.ServerStatus
+	(*ServerWarning)(nil),         // 76: ticketlock.v1.ServerWarning
+	nil,                           // 77: ticketlock.v1.LockRequest.MetadataEntry
+	nil,                           // 78: ticketlock.v1.TryLockRequest.MetadataEntry
+	nil,                           // 79: ticketlock.v1.Holder.MetadataEntry
+	nil,                           // 80: ticketlock.v1.Waiter.MetadataEntry
+	nil,                           // 81: ticketlock.v1.LockEvent.MetadataEntry
+	nil,                           // 82: ticketlock.v1.GetServerInfoResponse.LimitsEntry
+	(*durationpb.Duration)(nil),   // 83: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 84: google.protobuf.Timestamp
 }
 var file_ticketlock_v1_lock_proto_depIdxs = []int32{
 	31,  // 0: ticketlock.v1.LockRequest.attach:type_name -> ticketlock.v1.Attach
 	8,   // 1: ticketlock.v1.LockRequest.mode:type_name -> ticketlock.v1.LockMode
-	82,  // 2: ticketlock.v1.LockRequest.ttl:type_name -> google.protobuf.Duration
-	82,  // 3: ticketlock.v1.LockRequest.wait_timeout:type_name -> google.protobuf.Duration
+	83,  // 2: ticketlock.v1.LockRequest.ttl:type_name -> google.protobuf.Duration
+	83,  // 3: ticketlock.v1.LockRequest.wait_timeout:type_name -> google.protobuf.Duration
 	0,   // 4: ticketlock.v1.LockRequest.on_disconnect:type_name -> ticketlock.v1.OnDisconnect
-	82,  // 5: ticketlock.v1.LockRequest.grace:type_name -> google.protobuf.Duration
+	83,  // 5: ticketlock.v1.LockRequest.grace:type_name -> google.protobuf.Duration
 	9,   // 6: ticketlock.v1.LockRequest.same_owner:type_name -> ticketlock.v1.SameOwner
-	82,  // 7: ticketlock.v1.LockRequest.lock_delay:type_name -> google.protobuf.Duration
-	82,  // 8: ticketlock.v1.LockRequest.max_hold:type_name -> google.protobuf.Duration
-	76,  // 9: ticketlock.v1.LockRequest.metadata:type_name -> ticketlock.v1.LockRequest.MetadataEntry
+	83,  // 7: ticketlock.v1.LockRequest.lock_delay:type_name -> google.protobuf.Duration
+	83,  // 8: ticketlock.v1.LockRequest.max_hold:type_name -> google.protobuf.Duration
+	77,  // 9: ticketlock.v1.LockRequest.metadata:type_name -> ticketlock.v1.LockRequest.MetadataEntry
 	32,  // 10: ticketlock.v1.LockRequest.events:type_name -> ticketlock.v1.EventOptions
-	82,  // 11: ticketlock.v1.LockRequest.min_hold:type_name -> google.protobuf.Duration
+	83,  // 11: ticketlock.v1.LockRequest.min_hold:type_name -> google.protobuf.Duration
 	33,  // 12: ticketlock.v1.LockRequest.enclosing:type_name -> ticketlock.v1.EnclosingLocks
 	18,  // 13: ticketlock.v1.LockResponse.queued:type_name -> ticketlock.v1.Queued
 	19,  // 14: ticketlock.v1.LockResponse.granted:type_name -> ticketlock.v1.Granted
@@ -6553,17 +6627,17 @@ var file_ticketlock_v1_lock_proto_depIdxs = []int32{
 	20,  // 19: ticketlock.v1.LockResponse.refused:type_name -> ticketlock.v1.Refused
 	37,  // 20: ticketlock.v1.LockResponse.server_draining:type_name -> ticketlock.v1.ServerDraining
 	38,  // 21: ticketlock.v1.LockResponse.wait_details:type_name -> ticketlock.v1.WaitDetails
-	82,  // 22: ticketlock.v1.Queued.eta:type_name -> google.protobuf.Duration
+	83,  // 22: ticketlock.v1.Queued.eta:type_name -> google.protobuf.Duration
 	1,   // 23: ticketlock.v1.Queued.reason:type_name -> ticketlock.v1.WaitReason
 	50,  // 24: ticketlock.v1.Queued.holder:type_name -> ticketlock.v1.Holder
-	82,  // 25: ticketlock.v1.Granted.ttl:type_name -> google.protobuf.Duration
-	82,  // 26: ticketlock.v1.Granted.waited:type_name -> google.protobuf.Duration
+	83,  // 25: ticketlock.v1.Granted.ttl:type_name -> google.protobuf.Duration
+	83,  // 26: ticketlock.v1.Granted.waited:type_name -> google.protobuf.Duration
 	24,  // 27: ticketlock.v1.Granted.previous_outcome:type_name -> ticketlock.v1.Outcome
-	82,  // 28: ticketlock.v1.Granted.max_hold_left:type_name -> google.protobuf.Duration
+	83,  // 28: ticketlock.v1.Granted.max_hold_left:type_name -> google.protobuf.Duration
 	2,   // 29: ticketlock.v1.Refused.reason:type_name -> ticketlock.v1.RefusedReason
 	41,  // 30: ticketlock.v1.Refused.obstacle:type_name -> ticketlock.v1.Obstacle
 	39,  // 31: ticketlock.v1.Refused.freeze:type_name -> ticketlock.v1.Freeze
-	70,  // 32: ticketlock.v1.Refused.winner:type_name -> ticketlock.v1.JobSummary
+	71,  // 32: ticketlock.v1.Refused.winner:type_name -> ticketlock.v1.JobSummary
 	3,   // 33: ticketlock.v1.Lost.reason:type_name -> ticketlock.v1.LostReason
 	24,  // 34: ticketlock.v1.UnlockRequest.outcome:type_name -> ticketlock.v1.Outcome
 	5,   // 35: ticketlock.v1.UnlockResponse.result:type_name -> ticketlock.v1.UnlockResult
@@ -6571,106 +6645,107 @@ var file_ticketlock_v1_lock_proto_depIdxs = []int32{
 	4,   // 37: ticketlock.v1.UnlockResponse.released_by:type_name -> ticketlock.v1.ReleasedBy
 	6,   // 38: ticketlock.v1.Outcome.status:type_name -> ticketlock.v1.OutcomeStatus
 	26,  // 39: ticketlock.v1.RenewRequest.items:type_name -> ticketlock.v1.RenewItem
-	82,  // 40: ticketlock.v1.RenewItem.ttl:type_name -> google.protobuf.Duration
+	83,  // 40: ticketlock.v1.RenewItem.ttl:type_name -> google.protobuf.Duration
 	28,  // 41: ticketlock.v1.RenewResponse.results:type_name -> ticketlock.v1.RenewResult
 	7,   // 42: ticketlock.v1.RenewResult.status:type_name -> ticketlock.v1.RenewStatus
-	82,  // 43: ticketlock.v1.RenewResult.ttl:type_name -> google.protobuf.Duration
+	83,  // 43: ticketlock.v1.RenewResult.ttl:type_name -> google.protobuf.Duration
 	36,  // 44: ticketlock.v1.RenewResult.revoke_requested:type_name -> ticketlock.v1.RevokeRequested
 	8,   // 45: ticketlock.v1.TryLockRequest.mode:type_name -> ticketlock.v1.LockMode
-	82,  // 46: ticketlock.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	83,  // 46: ticketlock.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
 	9,   // 47: ticketlock.v1.TryLockRequest.same_owner:type_name -> ticketlock.v1.SameOwner
-	82,  // 48: ticketlock.v1.TryLockRequest.lock_delay:type_name -> google.protobuf.Duration
-	82,  // 49: ticketlock.v1.TryLockRequest.max_hold:type_name -> google.protobuf.Duration
-	77,  // 50: ticketlock.v1.TryLockRequest.metadata:type_name -> ticketlock.v1.TryLockRequest.MetadataEntry
-	82,  // 51: ticketlock.v1.TryLockRequest.min_hold:type_name -> google.protobuf.Duration
+	83,  // 48: ticketlock.v1.TryLockRequest.lock_delay:type_name -> google.protobuf.Duration
+	83,  // 49: ticketlock.v1.TryLockRequest.max_hold:type_name -> google.protobuf.Duration
+	78,  // 50: ticketlock.v1.TryLockRequest.metadata:type_name -> ticketlock.v1.TryLockRequest.MetadataEntry
+	83,  // 51: ticketlock.v1.TryLockRequest.min_hold:type_name -> google.protobuf.Duration
 	19,  // 52: ticketlock.v1.TryLockResponse.granted:type_name -> ticketlock.v1.Granted
 	20,  // 53: ticketlock.v1.TryLockResponse.refused:type_name -> ticketlock.v1.Refused
 	10,  // 54: ticketlock.v1.Attach.mode:type_name -> ticketlock.v1.AttachMode
-	82,  // 55: ticketlock.v1.Expiring.left:type_name -> google.protobuf.Duration
-	82,  // 56: ticketlock.v1.RevokeRequested.time_left:type_name -> google.protobuf.Duration
-	82,  // 57: ticketlock.v1.ServerDraining.time_left:type_name -> google.protobuf.Duration
+	83,  // 55: ticketlock.v1.Expiring.left:type_name -> google.protobuf.Duration
+	83,  // 56: ticketlock.v1.RevokeRequested.time_left:type_name -> google.protobuf.Duration
+	83,  // 57: ticketlock.v1.ServerDraining.time_left:type_name -> google.protobuf.Duration
 	39,  // 58: ticketlock.v1.WaitDetails.freeze:type_name -> ticketlock.v1.Freeze
 	40,  // 59: ticketlock.v1.WaitDetails.promotion:type_name -> ticketlock.v1.Promotion
-	83,  // 60: ticketlock.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	84,  // 60: ticketlock.v1.Freeze.until:type_name -> google.protobuf.Timestamp
 	50,  // 61: ticketlock.v1.Obstacle.holder:type_name -> ticketlock.v1.Holder
 	51,  // 62: ticketlock.v1.Obstacle.waiter:type_name -> ticketlock.v1.Waiter
-	82,  // 63: ticketlock.v1.Obstacle.lock_delay_left:type_name -> google.protobuf.Duration
+	83,  // 63: ticketlock.v1.Obstacle.lock_delay_left:type_name -> google.protobuf.Duration
 	44,  // 64: ticketlock.v1.Obstacle.operator:type_name -> ticketlock.v1.Operator
 	42,  // 65: ticketlock.v1.Obstacle.deadlock:type_name -> ticketlock.v1.Deadlock
 	43,  // 66: ticketlock.v1.Deadlock.steps:type_name -> ticketlock.v1.DeadlockStep
 	11,  // 67: ticketlock.v1.CheckTokenResponse.status:type_name -> ticketlock.v1.TokenStatus
-	82,  // 68: ticketlock.v1.CheckTokenResponse.lease_left:type_name -> google.protobuf.Duration
+	83,  // 68: ticketlock.v1.CheckTokenResponse.lease_left:type_name -> google.protobuf.Duration
 	49,  // 69: ticketlock.v1.GetLockResponse.lock:type_name -> ticketlock.v1.LockInfo
 	50,  // 70: ticketlock.v1.LockInfo.holders:type_name -> ticketlock.v1.Holder
 	51,  // 71: ticketlock.v1.LockInfo.waiters:type_name -> ticketlock.v1.Waiter
-	82,  // 72: ticketlock.v1.LockInfo.lock_delay_left:type_name -> google.protobuf.Duration
+	83,  // 72: ticketlock.v1.LockInfo.lock_delay_left:type_name -> google.protobuf.Duration
 	24,  // 73: ticketlock.v1.LockInfo.pending_outcome:type_name -> ticketlock.v1.Outcome
 	39,  // 74: ticketlock.v1.LockInfo.freeze:type_name -> ticketlock.v1.Freeze
 	40,  // 75: ticketlock.v1.LockInfo.promotions:type_name -> ticketlock.v1.Promotion
 	12,  // 76: ticketlock.v1.LockInfo.availability:type_name -> ticketlock.v1.Availability
-	68,  // 77: ticketlock.v1.LockInfo.jobs:type_name -> ticketlock.v1.JobRecord
+	69,  // 77: ticketlock.v1.LockInfo.jobs:type_name -> ticketlock.v1.JobRecord
 	8,   // 78: ticketlock.v1.Holder.mode:type_name -> ticketlock.v1.LockMode
-	82,  // 79: ticketlock.v1.Holder.held:type_name -> google.protobuf.Duration
-	82,  // 80: ticketlock.v1.Holder.lease_left:type_name -> google.protobuf.Duration
-	78,  // 81: ticketlock.v1.Holder.metadata:type_name -> ticketlock.v1.Holder.MetadataEntry
-	82,  // 82: ticketlock.v1.Holder.withdrawn_in:type_name -> google.protobuf.Duration
-	82,  // 83: ticketlock.v1.Holder.last_heard:type_name -> google.protobuf.Duration
+	83,  // 79: ticketlock.v1.Holder.held:type_name -> google.protobuf.Duration
+	83,  // 80: ticketlock.v1.Holder.lease_left:type_name -> google.protobuf.Duration
+	79,  // 81: ticketlock.v1.Holder.metadata:type_name -> ticketlock.v1.Holder.MetadataEntry
+	83,  // 82: ticketlock.v1.Holder.withdrawn_in:type_name -> google.protobuf.Duration
+	83,  // 83: ticketlock.v1.Holder.last_heard:type_name -> google.protobuf.Duration
 	8,   // 84: ticketlock.v1.Waiter.mode:type_name -> ticketlock.v1.LockMode
-	82,  // 85: ticketlock.v1.Waiter.waited:type_name -> google.protobuf.Duration
-	79,  // 86: ticketlock.v1.Waiter.metadata:type_name -> ticketlock.v1.Waiter.MetadataEntry
+	83,  // 85: ticketlock.v1.Waiter.waited:type_name -> google.protobuf.Duration
+	80,  // 86: ticketlock.v1.Waiter.metadata:type_name -> ticketlock.v1.Waiter.MetadataEntry
 	49,  // 87: ticketlock.v1.ListLocksResponse.locks:type_name -> ticketlock.v1.LockInfo
 	54,  // 88: ticketlock.v1.ListLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
-	57,  // 89: ticketlock.v1.ExplainWaitResponse.steps:type_name -> ticketlock.v1.WaitStep
-	49,  // 90: ticketlock.v1.WaitStep.lock:type_name -> ticketlock.v1.LockInfo
-	49,  // 91: ticketlock.v1.WatchLocksResponse.snapshot:type_name -> ticketlock.v1.LockInfo
-	60,  // 92: ticketlock.v1.WatchLocksResponse.snapshot_end:type_name -> ticketlock.v1.SnapshotEnd
-	62,  // 93: ticketlock.v1.WatchLocksResponse.changed:type_name -> ticketlock.v1.LockEvent
-	61,  // 94: ticketlock.v1.WatchLocksResponse.resync:type_name -> ticketlock.v1.Resync
-	54,  // 95: ticketlock.v1.WatchLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
-	13,  // 96: ticketlock.v1.LockEvent.kind:type_name -> ticketlock.v1.LockEventKind
-	8,   // 97: ticketlock.v1.LockEvent.mode:type_name -> ticketlock.v1.LockMode
-	80,  // 98: ticketlock.v1.LockEvent.metadata:type_name -> ticketlock.v1.LockEvent.MetadataEntry
-	24,  // 99: ticketlock.v1.LockEvent.outcome:type_name -> ticketlock.v1.Outcome
-	21,  // 100: ticketlock.v1.LockEvent.lost:type_name -> ticketlock.v1.Lost
-	20,  // 101: ticketlock.v1.LockEvent.refused:type_name -> ticketlock.v1.Refused
-	44,  // 102: ticketlock.v1.LockEvent.revoked:type_name -> ticketlock.v1.Operator
-	66,  // 103: ticketlock.v1.GetHistoryResponse.events:type_name -> ticketlock.v1.PastEvent
-	54,  // 104: ticketlock.v1.GetHistoryResponse.scope:type_name -> ticketlock.v1.PartitionScope
-	65,  // 105: ticketlock.v1.GetHistoryResponse.gaps:type_name -> ticketlock.v1.HistoryGaps
-	83,  // 106: ticketlock.v1.HistoryGaps.runs_until:type_name -> google.protobuf.Timestamp
-	83,  // 107: ticketlock.v1.HistoryGaps.skips_until:type_name -> google.protobuf.Timestamp
-	83,  // 108: ticketlock.v1.HistoryGaps.others_until:type_name -> google.protobuf.Timestamp
-	83,  // 109: ticketlock.v1.PastEvent.time:type_name -> google.protobuf.Timestamp
-	82,  // 110: ticketlock.v1.PastEvent.lasted:type_name -> google.protobuf.Duration
-	62,  // 111: ticketlock.v1.PastEvent.event:type_name -> ticketlock.v1.LockEvent
-	67,  // 112: ticketlock.v1.PastEvent.run:type_name -> ticketlock.v1.RecordedRun
-	70,  // 113: ticketlock.v1.PastEvent.skipped:type_name -> ticketlock.v1.JobSummary
-	70,  // 114: ticketlock.v1.PastEvent.missed:type_name -> ticketlock.v1.JobSummary
-	71,  // 115: ticketlock.v1.RecordedRun.correction:type_name -> ticketlock.v1.Correction
-	70,  // 116: ticketlock.v1.JobRecord.latest_success:type_name -> ticketlock.v1.JobSummary
-	70,  // 117: ticketlock.v1.JobRecord.highest:type_name -> ticketlock.v1.JobSummary
-	70,  // 118: ticketlock.v1.JobRecord.latest_skip:type_name -> ticketlock.v1.JobSummary
-	69,  // 119: ticketlock.v1.JobRecord.monitoring:type_name -> ticketlock.v1.MonitoredJob
-	82,  // 120: ticketlock.v1.MonitoredJob.success_within:type_name -> google.protobuf.Duration
-	83,  // 121: ticketlock.v1.MonitoredJob.last_success:type_name -> google.protobuf.Timestamp
-	83,  // 122: ticketlock.v1.MonitoredJob.due:type_name -> google.protobuf.Timestamp
-	14,  // 123: ticketlock.v1.JobSummary.state:type_name -> ticketlock.v1.JobState
-	83,  // 124: ticketlock.v1.JobSummary.time:type_name -> google.protobuf.Timestamp
-	71,  // 125: ticketlock.v1.JobSummary.correction:type_name -> ticketlock.v1.Correction
-	83,  // 126: ticketlock.v1.Correction.time:type_name -> google.protobuf.Timestamp
-	82,  // 127: ticketlock.v1.GetServerInfoResponse.uptime:type_name -> google.protobuf.Duration
-	81,  // 128: ticketlock.v1.GetServerInfoResponse.limits:type_name -> ticketlock.v1.GetServerInfoResponse.LimitsEntry
-	82,  // 129: ticketlock.v1.GetServerInfoResponse.active_for:type_name -> google.protobuf.Duration
-	82,  // 130: ticketlock.v1.GetServerInfoResponse.paused_for:type_name -> google.protobuf.Duration
-	75,  // 131: ticketlock.v1.GetServerInfoResponse.warnings:type_name -> ticketlock.v1.ServerWarning
-	74,  // 132: ticketlock.v1.GetServerInfoResponse.servers:type_name -> ticketlock.v1.ServerStatus
-	15,  // 133: ticketlock.v1.ServerStatus.state:type_name -> ticketlock.v1.ServerState
-	82,  // 134: ticketlock.v1.ServerStatus.report_age:type_name -> google.protobuf.Duration
-	135, // [135:135] is the sub-list for method output_type
-	135, // [135:135] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	55,  // 89: ticketlock.v1.PartitionScope.other_servers:type_name -> ticketlock.v1.PartitionServers
+	58,  // 90: ticketlock.v1.ExplainWaitResponse.steps:type_name -> ticketlock.v1.WaitStep
+	49,  // 91: ticketlock.v1.WaitStep.lock:type_name -> ticketlock.v1.LockInfo
+	49,  // 92: ticketlock.v1.WatchLocksResponse.snapshot:type_name -> ticketlock.v1.LockInfo
+	61,  // 93: ticketlock.v1.WatchLocksResponse.snapshot_end:type_name -> ticketlock.v1.SnapshotEnd
+	63,  // 94: ticketlock.v1.WatchLocksResponse.changed:type_name -> ticketlock.v1.LockEvent
+	62,  // 95: ticketlock.v1.WatchLocksResponse.resync:type_name -> ticketlock.v1.Resync
+	54,  // 96: ticketlock.v1.WatchLocksResponse.scope:type_name -> ticketlock.v1.PartitionScope
+	13,  // 97: ticketlock.v1.LockEvent.kind:type_name -> ticketlock.v1.LockEventKind
+	8,   // 98: ticketlock.v1.LockEvent.mode:type_name -> ticketlock.v1.LockMode
+	81,  // 99: ticketlock.v1.LockEvent.metadata:type_name -> ticketlock.v1.LockEvent.MetadataEntry
+	24,  // 100: ticketlock.v1.LockEvent.outcome:type_name -> ticketlock.v1.Outcome
+	21,  // 101: ticketlock.v1.LockEvent.lost:type_name -> ticketlock.v1.Lost
+	20,  // 102: ticketlock.v1.LockEvent.refused:type_name -> ticketlock.v1.Refused
+	44,  // 103: ticketlock.v1.LockEvent.revoked:type_name -> ticketlock.v1.Operator
+	67,  // 104: ticketlock.v1.GetHistoryResponse.events:type_name -> ticketlock.v1.PastEvent
+	54,  // 105: ticketlock.v1.GetHistoryResponse.scope:type_name -> ticketlock.v1.PartitionScope
+	66,  // 106: ticketlock.v1.GetHistoryResponse.gaps:type_name -> ticketlock.v1.HistoryGaps
+	84,  // 107: ticketlock.v1.HistoryGaps.runs_until:type_name -> google.protobuf.Timestamp
+	84,  // 108: ticketlock.v1.HistoryGaps.skips_until:type_name -> google.protobuf.Timestamp
+	84,  // 109: ticketlock.v1.HistoryGaps.others_until:type_name -> google.protobuf.Timestamp
+	84,  // 110: ticketlock.v1.PastEvent.time:type_name -> google.protobuf.Timestamp
+	83,  // 111: ticketlock.v1.PastEvent.lasted:type_name -> google.protobuf.Duration
+	63,  // 112: ticketlock.v1.PastEvent.event:type_name -> ticketlock.v1.LockEvent
+	68,  // 113: ticketlock.v1.PastEvent.run:type_name -> ticketlock.v1.RecordedRun
+	71,  // 114: ticketlock.v1.PastEvent.skipped:type_name -> ticketlock.v1.JobSummary
+	71,  // 115: ticketlock.v1.PastEvent.missed:type_name -> ticketlock.v1.JobSummary
+	72,  // 116: ticketlock.v1.RecordedRun.correction:type_name -> ticketlock.v1.Correction
+	71,  // 117: ticketlock.v1.JobRecord.latest_success:type_name -> ticketlock.v1.JobSummary
+	71,  // 118: ticketlock.v1.JobRecord.highest:type_name -> ticketlock.v1.JobSummary
+	71,  // 119: ticketlock.v1.JobRecord.latest_skip:type_name -> ticketlock.v1.JobSummary
+	70,  // 120: ticketlock.v1.JobRecord.monitoring:type_name -> ticketlock.v1.MonitoredJob
+	83,  // 121: ticketlock.v1.MonitoredJob.success_within:type_name -> google.protobuf.Duration
+	84,  // 122: ticketlock.v1.MonitoredJob.last_success:type_name -> google.protobuf.Timestamp
+	84,  // 123: ticketlock.v1.MonitoredJob.due:type_name -> google.protobuf.Timestamp
+	14,  // 124: ticketlock.v1.JobSummary.state:type_name -> ticketlock.v1.JobState
+	84,  // 125: ticketlock.v1.JobSummary.time:type_name -> google.protobuf.Timestamp
+	72,  // 126: ticketlock.v1.JobSummary.correction:type_name -> ticketlock.v1.Correction
+	84,  // 127: ticketlock.v1.Correction.time:type_name -> google.protobuf.Timestamp
+	83,  // 128: ticketlock.v1.GetServerInfoResponse.uptime:type_name -> google.protobuf.Duration
+	82,  // 129: ticketlock.v1.GetServerInfoResponse.limits:type_name -> ticketlock.v1.GetServerInfoResponse.LimitsEntry
+	83,  // 130: ticketlock.v1.GetServerInfoResponse.active_for:type_name -> google.protobuf.Duration
+	83,  // 131: ticketlock.v1.GetServerInfoResponse.paused_for:type_name -> google.protobuf.Duration
+	76,  // 132: ticketlock.v1.GetServerInfoResponse.warnings:type_name -> ticketlock.v1.ServerWarning
+	75,  // 133: ticketlock.v1.GetServerInfoResponse.servers:type_name -> ticketlock.v1.ServerStatus
+	15,  // 134: ticketlock.v1.ServerStatus.state:type_name -> ticketlock.v1.ServerState
+	83,  // 135: ticketlock.v1.ServerStatus.report_age:type_name -> google.protobuf.Duration
+	136, // [136:136] is the sub-list for method output_type
+	136, // [136:136] is the sub-list for method input_type
+	136, // [136:136] is the sub-list for extension type_name
+	136, // [136:136] is the sub-list for extension extendee
+	0,   // [0:136] is the sub-list for field type_name
 }
 
 func init() { file_ticketlock_v1_lock_proto_init() }
@@ -6705,22 +6780,22 @@ func file_ticketlock_v1_lock_proto_init() {
 	}
 	file_ticketlock_v1_lock_proto_msgTypes[34].OneofWrappers = []any{}
 	file_ticketlock_v1_lock_proto_msgTypes[35].OneofWrappers = []any{}
-	file_ticketlock_v1_lock_proto_msgTypes[43].OneofWrappers = []any{
+	file_ticketlock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{
 		(*WatchLocksResponse_Snapshot)(nil),
 		(*WatchLocksResponse_SnapshotEnd)(nil),
 		(*WatchLocksResponse_Changed)(nil),
 		(*WatchLocksResponse_Resync)(nil),
 	}
-	file_ticketlock_v1_lock_proto_msgTypes[51].OneofWrappers = []any{}
-	file_ticketlock_v1_lock_proto_msgTypes[54].OneofWrappers = []any{}
+	file_ticketlock_v1_lock_proto_msgTypes[52].OneofWrappers = []any{}
 	file_ticketlock_v1_lock_proto_msgTypes[55].OneofWrappers = []any{}
+	file_ticketlock_v1_lock_proto_msgTypes[56].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ticketlock_v1_lock_proto_rawDesc), len(file_ticketlock_v1_lock_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   66,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

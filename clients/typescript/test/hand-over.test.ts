@@ -9,8 +9,8 @@ import { BINARY, connect, run, script, serve, start } from "./servers.js";
 const KEYS = ["a", "b", "c"];
 const HAND_OVER = `const locks = await Promise.all(${JSON.stringify(KEYS)}.map((key) => client.lock(key)));
   const tokens = await Promise.all(locks.map((lock) => lock.handOver()));`;
-/** What `ticketlock unlock` says only if the server knows of the handover. */
-const WAS_HANDED_OVER = /unlocked and reported a success/;
+/** What `ticketlock unlock` says only if the lock is still held. */
+const WAS_HANDED_OVER = /unlocked without reporting an outcome/;
 
 test("a handover counts if the program exits at once", async (t) => {
   const { url } = await serve(t);

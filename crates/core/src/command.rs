@@ -135,9 +135,7 @@ pub struct Unlock {
     pub unlock_id: Option<RequestId>,
     /// The holder's result, which is passed to the next holder (G5).
     pub outcome: Outcome,
-    /// The outcome is replaced with a failure if the holder is still at work (G7).
-    pub outcome_if_detached: bool,
-    /// The application chose no outcome, so a job with conditions is recorded as a failure (G7).
+    /// The application chose no outcome, so a success is not recorded, and a job with conditions fails (G7).
     pub is_outcome_default: bool,
     /// The client stopped because it reached `max_hold`. The lock counts as lost, but gets no lock delay (G4).
     pub is_max_hold_reached: bool,
@@ -159,7 +157,7 @@ pub struct Renew {
     pub token: Token,
     /// The new length of the lease. `None` keeps the current length.
     pub ttl: Option<Duration>,
-    /// The holder detaches the lock, leaving it to whoever has the token (G7). Ignored in a heartbeat.
+    /// The holder detaches the lock, leaving it to whoever has the token (C4). Ignored in a heartbeat.
     pub detaches: bool,
 }
 
@@ -231,8 +229,6 @@ impl UnlockReply {
 pub struct Released {
     /// The number of remaining claims. Nonzero only after a re-entry (C2).
     pub claims: u32,
-    /// The outcome was recorded as a failure because the holder was still at work (G7).
-    pub was_at_work: bool,
     /// The outcome was recorded as a failure because the job needed one that the application had chosen (G7).
     pub was_outcome_required: bool,
     /// The unlock is a retry. An earlier attempt released the lock, and this is the reply that it got (C4).

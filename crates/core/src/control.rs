@@ -1,8 +1,10 @@
 //! The types with which operators control grants: freezes, pools and promotions.
 
-use alloc::string::ToString as _;
+use alloc::format;
+use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use crate::types::{TicketId, Time, Token};
@@ -15,7 +17,7 @@ pub const MEMBERS_MAX: usize = 10_000;
 pub const POOL_TEXT_BYTES_MAX: usize = 512 * 1024;
 
 /// Who performed an action, and why.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Notice {
     pub by: Arc<str>,
     pub reason: Arc<str>,
@@ -58,7 +60,7 @@ impl Scope {
     }
 }
 
-/// The record of a freeze (F1).
+/// One operator's freeze of a scope (F1). A scope can have several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Freeze {
     pub scope: Scope,
@@ -78,6 +80,58 @@ impl Freeze {
     pub fn belongs_to(&self, scope: &Scope) -> bool {
         let is_part = !scope.is_exact && self.part_of.as_ref() == Some(&scope.prefix);
         self.scope == *scope || is_part
+    }
+
+    /// Returns the ID by which operators select this freeze. It is a hash of the keys, the operator and the reason, so
+    /// it needs no storage, and stays the same across updates, partitions and the parts of a moved freeze.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let kind = if self.scope.is_exact { "key" } else { "prefix" };
+        let texts = [kind, self.original_prefix(), &self.notice.by, &self.notice.reason];
+        // 64-bit FNV-1a. UTF-8 has no byte 0xff, so that byte separates the texts.
+        let bytes = texts.into_iter().flat_map(|text| text.bytes().chain([0xff]));
+        let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        });
+        format!("{:012x}", hash >> 16)
+    }
+
+    /// Returns true if both are versions or parts of one freeze: they have the same keys, operator and reason.
+    #[must_use]
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.original_prefix() == other.original_prefix()
+            && self.scope.is_exact == other.scope.is_exact
+            && self.notice == other.notice
+    }
+
+    /// Returns when the freeze expires, as wall-clock time since the Unix epoch.
+    #[must_use]
+    pub fn unix_end(&self) -> Duration {
+        self.unix_time.saturating_add(self.duration)
+    }
+
+    /// Sorts freezes by scope, and the longest first within a scope. It uses only persisted fields, so all shards agree
+    /// on the order after a recovery.
+    pub(crate) fn sort_key(&self) -> impl Ord {
+        (&self.scope, Reverse(self.unix_end()), &self.notice, &self.part_of)
+    }
+
+    fn original_prefix(&self) -> &str {
+        self.part_of.as_ref().unwrap_or(&self.scope.prefix)
+    }
+}
+
+/// The record of all freezes of one scope. Version 0.13.0 supports one freeze per scope and reads only `longest`, so a
+/// downgrade does not unfreeze a key early.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FreezeRecord {
+    pub longest: Arc<Freeze>,
+    pub others: Vec<Arc<Freeze>>,
+}
+
+impl FreezeRecord {
+    pub fn freezes(&self) -> impl Iterator<Item = &Arc<Freeze>> {
+        core::iter::once(&self.longest).chain(&self.others)
     }
 }
 
@@ -105,14 +159,9 @@ impl ActiveFreeze {
 pub struct FreezeList(Vec<ActiveFreeze>);
 
 impl FreezeList {
-    /// Sorts the freezes. If two have the same scope, the last one wins.
     #[must_use]
     pub fn new(mut freezes: Vec<ActiveFreeze>) -> Self {
-        freezes.sort_by(|one, other| one.freeze.scope.cmp(&other.freeze.scope));
-        // `dedup_by` keeps the first of equal neighbors.
-        freezes.reverse();
-        freezes.dedup_by(|one, other| one.freeze.scope == other.freeze.scope);
-        freezes.reverse();
+        freezes.sort_by(|one, other| one.freeze.sort_key().cmp(&other.freeze.sort_key()));
         Self(freezes)
     }
 

@@ -30,7 +30,7 @@ pub struct LockOptions {
     pub job: Option<Arc<Job>>,
     /// The locks that will not be released until this request has ended, if the client knows them.
     pub enclosing: Option<Arc<EnclosingLocks>>,
-    /// The client counts as at work until it reports that it has detached the lock (G7).
+    /// The client counts as at work until it reports that it has detached the lock (C4).
     pub reports_detach: bool,
 }
 

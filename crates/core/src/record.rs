@@ -13,7 +13,7 @@ use core::time::Duration;
 use smallvec::SmallVec;
 
 use crate::cause::Cause;
-use crate::control::{Freeze, FurtherMembers, MemberRelease, Pool, Promotion};
+use crate::control::{FreezeRecord, FurtherMembers, MemberRelease, Pool, Promotion};
 use crate::job::{Job, Run, UnrunJob};
 use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
 
@@ -104,7 +104,7 @@ pub enum NumberedRecord {
     Unrun(Arc<UnrunJob>),
     /// An unlock by token. Its `token` is the record number.
     Unlock(Arc<TokenUnlock>),
-    Freeze(u64, Arc<Freeze>),
+    Freeze(u64, Arc<FreezeRecord>),
     Pool(u64, Arc<Pool>),
     Release(u64, Arc<MemberRelease>),
     Members(u64, Arc<FurtherMembers>),
@@ -125,7 +125,7 @@ impl NumberedRecord {
     }
 }
 
-/// Whether a claim's client has declared itself at work, that is, inside its critical section (G7).
+/// Whether a claim's client has declared itself at work, that is, inside its critical section (C4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HolderState {
     /// The client does not report when it detaches a lock.
@@ -148,8 +148,6 @@ pub struct TokenUnlock {
     pub token: Token,
     /// The ID that identifies retries of the unlock.
     pub unlock_id: Option<RequestId>,
-    /// True if the hold ended as a failure because its client was still at work (G7).
-    pub was_at_work: bool,
     /// True if a job ended as a failure because the application chose no outcome (G7).
     pub was_outcome_required: bool,
     /// How long the record is retained. This period restarts after a recovery.

@@ -99,38 +99,26 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
 
 pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     let client = connect_as_identity(&args.connection).await?;
-    let reported = if args.failed.is_some() {
-        "a failure"
-    } else {
-        "a success"
+    let (outcome, released) = match args.failed {
+        Some(note) => (Some(Outcome::failure(note)), "unlocked and reported a failure"),
+        None if args.succeeded => (Some(Outcome::success()), "unlocked and reported a success"),
+        None => (None, "unlocked without reporting an outcome"),
     };
-    let is_stated = args.succeeded || args.failed.is_some();
-    let outcome = args.failed.map_or_else(Outcome::success, Outcome::failure);
-    let (result, was_connected, outcome_was_required) = if is_stated {
-        (client.unlock_token(&args.key, args.token, outcome).await?, false, false)
-    } else {
-        let report = client.unlock_without_outcome(&args.key, args.token).await?;
-        (report.result, report.was_connected, report.outcome_was_required)
+    let (result, outcome_was_required) = match outcome {
+        Some(outcome) => (client.unlock_token(&args.key, args.token, outcome).await?, false),
+        None => {
+            let report = client.unlock_without_outcome(&args.key, args.token).await?;
+            (report.result, report.outcome_was_required)
+        }
     };
 
     let verdict = match result {
         UnlockResult::Released { .. } if outcome_was_required => {
-            let mut message = "the lock was released without a success, so the job can run again. To unlock a job \
-                 (--once, --every or --sequence), pass --succeeded or --failed"
-                .to_owned();
-            if was_connected {
-                message += ". The lock was not detached, so its holder may still be running";
-            }
-            Verdict::failure("RELEASED", &message, exit::USAGE)
+            let message = "the lock was released without a success, so the job can run again. To unlock a job \
+                 (--once, --every or --sequence), pass --succeeded or --failed";
+            Verdict::failure("RELEASED", message, exit::USAGE)
         }
-        UnlockResult::Released { .. } if was_connected => {
-            let message = "unlocked; the lock was not detached, so its holder may still be running. The outcome is \
-                 recorded as a failure";
-            Verdict::success("RELEASED", message)
-        }
-        UnlockResult::Released { claims_left: 0 } => {
-            Verdict::success("RELEASED", &format!("unlocked and reported {reported}"))
-        }
+        UnlockResult::Released { claims_left: 0 } => Verdict::success("RELEASED", released),
         UnlockResult::Released { claims_left } => {
             let message = format!("still held by the same owner (reentrant claims remaining: {claims_left})");
             Verdict::success("RELEASED", &message)
@@ -167,7 +155,6 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         "key": args.key,
         "fencing_token": args.token,
         "result": verdict.result,
-        "was_connected": was_connected,
         "outcome_was_required": outcome_was_required,
     });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)

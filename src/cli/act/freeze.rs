@@ -7,11 +7,12 @@ use std::time::{Duration, SystemTime};
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
 use ticketlock::internals::config::values::parse_positive;
-use ticketlock_client::{FreezeScope, PartitionScope, Thawed};
+use ticketlock_client::{Client, FreezeScope, Thawed};
 
-use super::action::{as_operator, print_result};
+use super::action::print_result;
+use super::partitions::{PartitionArgs, PartitionResults};
 use super::{followers, freeze_report};
-use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
+use crate::cli::args::connection::ServerArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::local_time::{local_text, now, parse_time};
@@ -35,7 +36,7 @@ pub struct ScopeArgs {
     /// Match this exact key instead of a prefix.
     #[arg(long, add = ArgValueCompleter::new(complete_keys))]
     key: Option<String>,
-    /// Match all keys on the server.
+    /// Match all keys.
     #[arg(long)]
     all: bool,
 }
@@ -101,23 +102,22 @@ fn parse_end(text: &str) -> Result<SystemTime, String> {
     ticketlock freeze deploy/ --at-least --for 3d --reason \"release 4.2\"\n  \
     ticketlock freeze deploy/ --at-least --until 18:00 --reason incident\n\n\
     Holders keep their locks, and waiters keep their queue positions. A running job that requests another frozen key \
-    also waits; use `ticketlock promote` to let it through. A new freeze replaces an existing freeze of the same \
-    keys, but is rejected if it would expire earlier.\n\n\
-    Exit status: 0 frozen, 64 rejected, 69 server unavailable.")]
+    also waits; use `ticketlock promote` to let it through. A key is frozen while any freeze covers it. Repeating the \
+    command with the same keys, --owner and --reason updates your freeze, but is rejected if it would expire earlier. \
+    Other freezes never change.\n\n\
+    Exit status: 0 frozen, 64 rejected or outlasted (see --shorten), 69 server or partition unavailable.")]
 pub struct FreezeArgs {
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
     end: EndArgs,
-    /// Keep an existing freeze of the same keys if it expires later, instead of failing.
-    #[arg(long, conflicts_with_all = ["no_replace", "shorten"])]
+    /// If your freeze with the same keys and reason expires later, keep it instead of failing.
+    #[arg(long, conflicts_with = "shorten")]
     at_least: bool,
-    /// Replace an existing freeze of the same keys even if it expires later.
+    /// Update your freeze with the same keys and reason even if it then expires earlier. The command fails afterwards if
+    /// another freeze of the same keys outlasts it.
     #[arg(long)]
     shorten: bool,
-    /// Fail instead of replacing a freeze of the same keys that has a different operator or reason.
-    #[arg(long)]
-    no_replace: bool,
     #[command(flatten)]
     literal: LiteralArg,
     /// Reason, shown to waiting clients and recorded in the audit log.
@@ -127,14 +127,23 @@ pub struct FreezeArgs {
     #[arg(short, long, default_value = "table")]
     output: Format,
     #[command(flatten)]
-    pub connection: ConnectionArgs,
+    pub target: PartitionArgs,
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit status: 0 thawed, 75 there is no such freeze, 69 server unavailable.")]
+#[command(
+    after_help = "Without --id, the command lifts your only freeze of exactly these keys. If you have none or \
+    several, it changes nothing and lists the candidates. A freeze is yours if it was set with the same --owner, so \
+    scripts that freeze and thaw on different hosts must pass that option.\n\n\
+    Exit status: 0 thawed (other freezes may remain), 64 an ID is required, 75 there is no such freeze, 69 server or \
+    partition unavailable."
+)]
 pub struct ThawArgs {
     #[command(flatten)]
     scope: ScopeArgs,
+    /// Lift the freeze with this ID, even if another operator set it. `ticketlock freezes` lists the IDs.
+    #[arg(long)]
+    id: Option<String>,
     /// Reason to record in the audit log.
     #[arg(long, default_value = "")]
     reason: String,
@@ -142,7 +151,7 @@ pub struct ThawArgs {
     #[arg(short, long, default_value = "table")]
     output: Format,
     #[command(flatten)]
-    pub connection: ConnectionArgs,
+    pub target: PartitionArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -170,77 +179,95 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
         prefix => args.literal.check_prefix(prefix.text())?,
     }
 
-    let frozen = as_operator(&args.connection, async |client| {
+    let act = async |client: &Client| {
         let duration = args.end.time_left();
         let (reason, by) = (&args.reason, client.owner());
         if args.at_least {
             client.freeze_at_least(&scope, duration, reason, by).await
         } else if args.shorten {
-            client
-                .shorten_freeze(&scope, duration, args.no_replace, reason, by)
-                .await
-        } else if args.no_replace {
-            client.freeze_no_replace(&scope, duration, reason, by).await
+            client.shorten_freeze(&scope, duration, reason, by).await
         } else {
             client.freeze(&scope, duration, reason, by).await
         }
-    })
-    .await?;
+    };
+    let results = args.target.run(&scope, act, |frozen| frozen.scope.clone()).await?;
+    report_missed(&results, "may NOT be frozen as requested");
 
+    let code = results.failure_code.unwrap_or(0);
+    let Some(frozen) = results.succeeded.into_iter().reduce(freeze_report::merge) else {
+        return Ok(ExitCode::from(code));
+    };
     for note in freeze_report::notes(&frozen) {
         print_message(&note);
     }
-    let others = warn_about_other_partitions(frozen.scope.clone(), "are NOT frozen");
 
-    let object = with_field(freeze_report::json(&frozen), "other_partitions", Some(others));
-    print_result(
-        args.output,
-        &scope_text(&scope),
-        &freeze_report::summary(&frozen),
-        &object,
-        0,
-    )
+    let message = qualified(freeze_report::summary(&frozen), &results.missed);
+    let object = with_field(freeze_report::json(&frozen), "other_partitions", Some(results.missed));
+    print_result(args.output, &scope_text(&scope), &message, &object, code)
 }
 
 pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
-    let thawed = as_operator(&args.connection, async |client| {
-        client.thaw(&scope, &args.reason, client.owner()).await
-    })
-    .await?;
+    let act = async |client: &Client| match &args.id {
+        Some(id) => client.thaw_by_id(&scope, id, &args.reason, client.owner()).await,
+        None => client.thaw(&scope, &args.reason, client.owner()).await,
+    };
+    let results = args.target.run(&scope, act, |thawed| thawed.scope.clone()).await?;
+    report_missed(&results, "may still be frozen");
 
+    let Some(thawed) = results.succeeded.into_iter().reduce(merge_thaws) else {
+        return Ok(ExitCode::from(results.failure_code.unwrap_or(1)));
+    };
     for other in &thawed.remaining {
-        print_message(&printable(&format!(
-            "{}: still {}",
-            scope_text(&other.scope),
-            describe_freeze(other)
-        )));
+        print_message(&freeze_report::describe_other(other, "still"));
     }
-    let others = warn_about_other_partitions(thawed.scope.clone(), "may still be frozen");
 
     let object = json!({
         "prefix": scope.text(),
         "thawed": thawed.was_frozen,
         "ended": Vec::from_iter(thawed.ended.iter().map(freeze_json)),
         "remaining": Vec::from_iter(thawed.remaining.iter().map(freeze_json)),
-        "other_partitions": others,
+        "other_partitions": results.missed,
         "waiters_total": thawed.waiters_total,
         "keys_total": thawed.keys_total,
         "queues": Vec::from_iter(thawed.queues.iter().map(detailed_info_json)),
     });
     let (message, code) = match thawed.was_frozen {
-        true => (describe_thaw(&thawed), 0),
-        false => (describe_missing_freeze(&scope, &thawed), exit::NOT_ACQUIRED),
+        true => (qualified(describe_thaw(&thawed), &results.missed), 0),
+        false => (
+            describe_missing_freeze(&scope, args.id.as_deref(), &thawed),
+            exit::NOT_ACQUIRED,
+        ),
     };
+    let code = results.failure_code.unwrap_or(code);
     let code = print_result(args.output, &scope_text(&scope), &message, &object, code)?;
     if args.output == Format::Table {
-        report_ended(&thawed);
+        for freeze in &thawed.ended {
+            print_message(&format!("previously {}", describe_freeze(freeze)));
+        }
         report_queues(&thawed);
     }
     Ok(code)
 }
 
-fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
+/// Adds the result from another partition.
+fn merge_thaws(mut all: Thawed, other: Thawed) -> Thawed {
+    all.was_frozen |= other.was_frozen;
+    freeze_report::add_distinct(&mut all.ended, other.ended);
+    freeze_report::add_distinct(&mut all.remaining, other.remaining);
+    all.waiters_total += other.waiters_total;
+    all.keys_total += other.keys_total;
+    all.queues.extend(other.queues);
+    all
+}
+
+fn describe_missing_freeze(scope: &FreezeScope, id: Option<&str>, thawed: &Thawed) -> String {
+    if let Some(id) = id {
+        return format!(
+            "nothing was changed because no freeze of exactly these keys has ID {id}; see `ticketlock freezes`"
+        );
+    }
+
     let single_key = FreezeScope::Key(scope.text().to_owned());
     let way_out = if thawed.remaining.iter().any(|other| other.scope == single_key) {
         format!(
@@ -253,16 +280,6 @@ fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
     format!(
         "nothing was changed because no freeze exactly matches this prefix or key; see `ticketlock freezes`. {way_out}"
     )
-}
-
-fn report_ended(thawed: &Thawed) {
-    for freeze in &thawed.ended {
-        print_message(&format!(
-            "previously {}\n  To restore that freeze: {}",
-            describe_freeze(freeze),
-            commands::undo_thaw(freeze)
-        ));
-    }
 }
 
 fn report_queues(thawed: &Thawed) {
@@ -283,29 +300,44 @@ fn report_queues(thawed: &Thawed) {
 }
 
 fn describe_thaw(thawed: &Thawed) -> String {
+    let done = match thawed.remaining.len() as u64 {
+        0 => "thawed".to_owned(),
+        remaining => format!("lifted the freeze, leaving {}", counted(remaining, "other freeze")),
+    };
     if thawed.waiters_total == 0 {
-        return "thawed".to_owned();
+        return done;
     }
     let requests = counted(thawed.waiters_total, "waiting request");
     let keys = counted(thawed.keys_total, "key");
-    format!("thawed; {requests} for {keys} will now proceed in queue order")
+    let unheld = thawed.queues.iter().filter(|queue| queue.holders_total == 0);
+    if unheld.count() as u64 == thawed.keys_total {
+        format!("{done}; {requests} for {keys} will now proceed in queue order")
+    } else {
+        format!("{done}; {requests} for {keys} will proceed once no holder blocks them")
+    }
 }
 
-/// Warns if some matching keys belong to other partitions, which the action did not affect. Returns those partitions.
-fn warn_about_other_partitions(scope: Option<PartitionScope>, state: &str) -> Vec<String> {
-    let others = scope.map(|scope| scope.other_partitions).unwrap_or_default();
-    if !others.is_empty() {
-        print_message(&format!(
-            "warning: some of these keys belong to other partitions and {state}. Rerun the command with --endpoint \
-             set to a server of each of these partitions: {}",
-            others.join(", ")
-        ));
+/// Says what to do about the partitions in which the action has failed. `state` describes their keys.
+fn report_missed<T>(results: &PartitionResults<T>, state: &str) {
+    if results.failure_code.is_some() {
+        print_message(&printable(&format!(
+            "the keys in these partitions {state}: {}. Fix the cause and rerun the command, or run it on a server of \
+             each of them with --this-partition",
+            results.missed.join(", ")
+        )));
     }
-    others
+}
+
+/// Restricts a success message to the partitions in which the action took effect.
+fn qualified(message: String, missed: &[String]) -> String {
+    match missed {
+        [] => message,
+        missed => format!("{message} (not in these partitions: {})", missed.join(", ")),
+    }
 }
 
 pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
-    args.literal.check_prefix(&args.prefix)?;
+    args.literal.check_listed_prefix(&args.prefix)?;
     let (freezes, scope) = connect_without_owner(&args.server).await?.freezes(&args.prefix).await?;
     print_scope(scope.as_ref());
 
@@ -316,13 +348,14 @@ pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let mut rows = vec![header(&["KEYS", "UNTIL", "BY", "REASON"])];
+    let mut rows = vec![header(&["KEYS", "UNTIL", "BY", "REASON", "ID"])];
     for freeze in &freezes {
         rows.push(vec![
             scope_text(&freeze.scope),
             time_text(freeze.until),
             printable(&freeze.by),
             printable(&freeze.reason),
+            printable(&freeze.id),
         ]);
     }
     write!(std::io::stdout().lock(), "{}", table(&rows))?;

@@ -1,14 +1,51 @@
 //! Tells the operator what a new freeze has done, and warns if that is probably not what was meant.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use ticketlock_client::{Frozen, FrozenKeys, NestedWait};
+use ticketlock_client::{Freeze, Frozen, FrozenKeys, NestedWait};
 
 use crate::cli::args::local_time::local_text;
 use crate::cli::output::jobs::StalledJob;
 use crate::cli::output::json::freeze_json;
-use crate::cli::output::{counted, describe_freeze, shown_key, time_text, with_field};
+use crate::cli::output::{counted, describe_freeze, scope_text, shown_key, time_text, with_field};
+
+/// Adds the result from another partition.
+pub fn merge(mut all: Frozen, other: Frozen) -> Frozen {
+    all.is_kept &= other.is_kept;
+    add_distinct(&mut all.others, other.others);
+    all.covered = all.covered.zip(other.covered).map(|(mut all, other)| {
+        all.keys_total += other.keys_total;
+        all.is_total_exact &= other.is_total_exact;
+        all.longer_keys.extend(other.longer_keys);
+        all.held_keys.extend(other.held_keys);
+        all.nested_waits.extend(other.nested_waits);
+        all.permanent_prefixes.extend(other.permanent_prefixes);
+        all.permanent_prefixes.sort_unstable();
+        all.permanent_prefixes.dedup();
+        all
+    });
+    all
+}
+
+/// Adds the freezes of another partition, except those that it has in common with an earlier one.
+pub fn add_distinct(all: &mut Vec<Freeze>, others: Vec<Freeze>) {
+    for other in others {
+        if !all
+            .iter()
+            .any(|known| known.id == other.id && known.scope == other.scope)
+        {
+            all.push(other);
+        }
+    }
+}
+
+/// Describes a freeze that a command has left unchanged. `adverb` is a word such as "still".
+pub fn describe_other(freeze: &Freeze, adverb: &str) -> String {
+    let mut text = format!("{}: {adverb} {}", scope_text(&freeze.scope), describe_freeze(freeze));
+    if !freeze.id.is_empty() {
+        text += &format!(" (ID {})", freeze.id);
+    }
+    text
+}
 
 /// Returns a summary with the freeze's expiry and the number of keys that it covers.
 pub fn summary(frozen: &Frozen) -> String {
@@ -26,20 +63,16 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
     let scope = &frozen.freeze.scope;
     let mut notes = Vec::new();
     if frozen.is_kept {
-        notes.push(format!(
-            "kept the existing freeze of the same keys because it expires later: {}",
-            describe_freeze(&frozen.freeze)
-        ));
+        let kept = describe_freeze(&frozen.freeze);
+        notes.push(format!("kept the existing freeze because it expires later: {kept}"));
     }
     if let Some(replaced) = &frozen.replaced {
-        let earlier = describe_freeze(replaced);
-        // The expiry times are truncated wall-clock times, so the same expiry can differ by a second.
-        notes.push(if replaced.until > frozen.freeze.until + Duration::from_secs(1) {
-            format!("warning: replaced an existing freeze of the same keys that would have expired later: {earlier}")
-        } else {
-            format!("replaced an existing freeze of the same keys without shortening it: {earlier}")
-        });
+        notes.push(format!(
+            "updated the existing freeze, which was: {}",
+            describe_freeze(replaced)
+        ));
     }
+    notes.extend(frozen.others.iter().map(|other| describe_other(other, "also")));
     if let Some(covered) = &frozen.covered {
         notes.extend(notes_about_keys(scope.text(), covered));
     }
@@ -116,6 +149,11 @@ pub fn json(frozen: &Frozen) -> Value {
         frozen.replaced.as_ref().map(freeze_json),
     );
     let object = with_field(object, "kept", frozen.is_kept.then_some(true));
+    let object = with_field(
+        object,
+        "others",
+        Some(Vec::from_iter(frozen.others.iter().map(freeze_json))),
+    );
     with_field(object, "covered", frozen.covered.as_ref().map(covered_json))
 }
 

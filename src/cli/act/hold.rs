@@ -6,18 +6,23 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
-use ticketlock::internals::config::values::parse_positive;
-use ticketlock_client::{Client, Error, ForeignHold, LockInfo, ManualHold};
+use ticketlock::internals::config::values::{parse_duration, parse_positive};
+use ticketlock_client::{Error, ForeignHold, LockInfo, ManualHold};
+use tokio::time::timeout;
 
-use super::action::{as_operator, print_result};
+use super::action::{as_operator, print_result, read_state};
 use super::pool::NO_POOL;
+use super::queued_hold::{QueuedHold, describe_wait, members_of};
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::mix_ups::counterpart;
 use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{Format, commands, print_message, printable, shown_key, time_text, with_field};
+use crate::cli::output::{
+    Format, commands, print_message, printable, short_duration, shown_key, time_text, with_field,
+};
+use crate::cli::signals::{self, ForwardedSignals};
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
@@ -45,15 +50,22 @@ fn parse_permits(text: &str) -> Result<u32, &'static str> {
 #[command(after_help = "Examples:\n  \
     ticketlock hold deploy/web --for 3d --reason \"datacenter migration\"\n  \
     ticketlock hold staging --permits 1 --for 2h --reason demo\n\n\
-    If the key is in use, the hold is queued and the command returns immediately. Time in the queue counts toward \
-    --for. A server restart does not change the expiry.")]
+    If the key is in use or frozen, the command waits for the grant. If it is interrupted or times out, it withdraws the \
+    request. A server restart does not change the expiry.\n\n\
+    Exit status: 0 held (with --queue: held or queued), 75 not granted, 69 server unavailable.")]
 pub struct HoldArgs {
-    /// Time from now until the hold expires, up to 30d.
+    /// Time from the grant until the hold expires, up to 30d.
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Duration,
     /// Reserve this many pool members, and print their names. Default: hold the whole key.
     #[arg(long, value_parser = parse_permits)]
     permits: Option<u32>,
+    /// Timeout for the grant. Default: wait indefinitely.
+    #[arg(short, long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// If the key is not free, queue the hold and exit with 0 immediately. Time in the queue then counts toward --for.
+    #[arg(long, conflicts_with = "wait")]
+    queue: bool,
     #[command(flatten)]
     literal: LiteralArg,
     #[command(flatten)]
@@ -73,11 +85,9 @@ pub struct ExtendArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit status: 0 changed, 75 not found, 69 server unavailable.")]
 pub struct ReleaseArgs {
-    /// Ticket number printed by `hold`. Default: your own reservation in a pool, or else the key's only manual hold.
+    /// Ticket number printed by `hold`. Default: your only manual hold or reservation on the key.
     ///
-    /// If you have no reservation, a reservation made under your identity, for example from another host, counts as
-    /// yours. If several match, nothing changes. A key's only hold is selected even if another operator placed it;
-    /// `history` then names you in `extended_by` or `released_by`.
+    /// Another operator's hold requires its ticket. `history` then names you in `extended_by` or `released_by`.
     #[arg(long)]
     ticket: Option<u64>,
     #[command(flatten)]
@@ -85,30 +95,34 @@ pub struct ReleaseArgs {
 }
 
 pub async fn hold(args: HoldArgs) -> anyhow::Result<ExitCode> {
-    match args.permits {
-        Some(permits) => reserve(&args.manual, permits, args.duration).await,
-        None => {
-            let for_prefix =
-                "To block all keys with a prefix, run: ticketlock freeze PREFIX --for DURATION --reason REASON";
-            args.literal.check_key(&args.manual.key, for_prefix)?;
-            hold_whole_key(&args.manual, args.duration).await
-        }
-    }
-}
-
-async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Result<ExitCode> {
     let ManualArgs {
         key,
         reason,
-        output,
         connection,
-    } = manual;
-    let hold = as_operator(connection, async |client| {
-        client.hold(key, duration, reason, client.owner()).await
+        ..
+    } = &args.manual;
+    if args.permits.is_none() {
+        let for_prefix =
+            "To block all keys with a prefix, run: ticketlock freeze PREFIX --for DURATION --reason REASON";
+        args.literal.check_key(key, for_prefix)?;
+    } else if connect(connection).await?.pool(key).await?.is_none() {
+        // Order: read the pool before reserving, so that a user who may not read it does not get a member whose name
+        // they cannot see.
+        return Err(Error::Argument(format!("{}: {NO_POOL}", shown_key(key))).into());
+    }
+
+    // Order: handle signals before sending the request, so that none can leave it in the queue.
+    let signals = (!args.queue).then(ForwardedSignals::listen).transpose()?;
+    let mut hold = as_operator(connection, async |client| match args.permits {
+        Some(permits) => {
+            client
+                .reserve(key, permits, args.duration, reason, client.owner())
+                .await
+        }
+        None => client.hold(key, args.duration, reason, client.owner()).await,
     })
     .await?;
-
-    if hold.has_pool {
+    if hold.has_pool && args.permits.is_none() {
         print_message(&format!(
             "warning: this hold covers the whole pool, so no new job can get a member. To reserve a single member, \
              use --permits 1 and release this hold: {}",
@@ -116,70 +130,124 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
         ));
     }
 
-    let state = if hold.is_held {
-        "held"
-    } else {
-        "not free, so the request is queued; once it is granted, the key will be held"
-    };
-    print_result(*output, key, &describe_hold(state, &hold), &hold_json(key, &hold), 0)
+    if let Some(mut signals) = signals
+        && (!hold.is_held || signals.has_unread_termination())
+        && let Some(code) = wait_for_grant(&args, &mut hold, &mut signals).await?
+    {
+        return Ok(code);
+    }
+    report_hold(&args, hold).await
 }
 
-async fn reserve(manual: &ManualArgs, permits: u32, duration: Duration) -> anyhow::Result<ExitCode> {
+/// Waits until `hold` is granted, and updates it. Otherwise, withdraws the request and returns the exit code.
+async fn wait_for_grant(
+    args: &HoldArgs,
+    hold: &mut ManualHold,
+    signals: &mut ForwardedSignals,
+) -> anyhow::Result<Option<ExitCode>> {
+    let manual = &args.manual;
+    let queued = QueuedHold {
+        connection: &manual.connection,
+        key: &manual.key,
+        ticket: hold.ticket,
+        duration: args.duration,
+        reason: &manual.reason,
+    };
+    let limit = args.wait.unwrap_or(Duration::MAX);
+    let waited = tokio::select! {
+        biased;
+        signal = signals.next_termination() => {
+            queued.withdraw().await;
+            return Ok(Some(signals.exit_with(signals::exit_code(signal))));
+        }
+        waited = timeout(limit, queued.granted()) => waited,
+    };
+
+    let message = match waited {
+        Ok(Ok(Some(until))) => {
+            hold.is_held = true;
+            hold.until = until;
+            return Ok(None);
+        }
+        Ok(Ok(None)) => {
+            "not held, because the request was cancelled or has expired; see `ticketlock history`".to_owned()
+        }
+        Ok(Err(error)) => {
+            queued.withdraw().await;
+            return Err(error);
+        }
+        Err(_) => {
+            queued.withdraw().await;
+            format!(
+                "not granted within {}{}",
+                short_duration(limit),
+                obstacle_suffix(manual).await
+            )
+        }
+    };
+    let object = json!({ "key": manual.key, "ticket": hold.ticket, "held": false });
+    print_result(manual.output, &manual.key, &message, &object, exit::NOT_ACQUIRED).map(Some)
+}
+
+/// Returns a message suffix that says what blocks the key. It is empty if the key cannot be read.
+async fn obstacle_suffix(manual: &ManualArgs) -> String {
+    let state = read_state(&manual.connection, &manual.key).await;
+    state
+        .map(|info| format!(": {}", describe_wait(&info)))
+        .unwrap_or_default()
+}
+
+async fn report_hold(args: &HoldArgs, mut hold: ManualHold) -> anyhow::Result<ExitCode> {
+    let manual = &args.manual;
     let key = &manual.key;
-    // Order: read the pool before reserving, so that a user who may not read it does not get a member whose name they
-    // cannot see.
-    let reader = connect(&manual.connection).await?;
-    if reader.pool(key).await?.is_none() {
-        return Err(Error::Argument(format!("{}: {NO_POOL}", shown_key(key))).into());
+    let ticket = hold.ticket;
+    let mut members = None;
+    if args.permits.is_some() {
+        let read = async { anyhow::Ok(members_of(&connect(&manual.connection).await?, key, ticket).await?) };
+        let names = read
+            .await
+            .with_context(|| format!("created the reservation with ticket {ticket}, but failed to read its members"))?;
+        // A queued request may have been granted since the response, and a granted one may have been released.
+        hold.is_held = !names.is_empty();
+        anyhow::ensure!(
+            hold.is_held || args.queue,
+            "the reservation with ticket {ticket} has already ended"
+        );
+        members = Some(names);
     }
 
-    let mut hold = as_operator(&manual.connection, async |client| {
-        client
-            .reserve(key, permits, duration, &manual.reason, client.owner())
-            .await
-    })
-    .await?;
-    let ticket = hold.ticket;
-    let members = members_of(&reader, key, ticket)
-        .await
-        .with_context(|| format!("created the reservation with ticket {ticket}, but failed to read its members"))?;
-    // A queued request may have been granted since the response.
-    hold.is_held = !members.is_empty();
-
-    let state = if hold.is_held {
-        format!("reserved {}", members.join(","))
-    } else {
-        "not free, so the request is queued; once it is granted, the members will be reserved".to_owned()
+    let state = match (&members, hold.is_held) {
+        (Some(members), true) => format!("reserved {}", members.join(",")),
+        (Some(_), false) => {
+            "not free, so the request is queued; once it is granted, the members will be reserved".to_owned()
+        }
+        (None, true) => "held".to_owned(),
+        (None, false) => "not free, so the request is queued; once it is granted, the key will be held".to_owned(),
     };
-    let object = with_field(hold_json(key, &hold), "member", members.first().cloned());
-    let object = with_field(object, "members", Some(members));
-    let code = print_result(manual.output, key, &describe_hold(&state, &hold), &object, 0)?;
+    let until = time_text(hold.until);
+    let message = format!("{state} until {until}, ticket {ticket}");
+    let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
+    let object = with_field(object, "member", members.iter().flatten().next().cloned());
+    let object = with_field(object, "members", members);
+    let code = print_result(manual.output, key, &message, &object, 0)?;
+
     if manual.output == Format::Table {
         if !hold.is_held {
-            print_message(
-                "once the request is granted, `ticketlock pool show` lists the members reserved with this ticket",
-            );
+            print_message(&format!("waiting in the queue{}", obstacle_suffix(manual).await));
         }
-        print_message(&format!(
-            "to release the reservation early: {}",
-            commands::release(key, ticket)
-        ));
+        if args.permits.is_some() {
+            if !hold.is_held {
+                print_message(
+                    "once the request is granted, `ticketlock pool show` lists the members reserved with this ticket",
+                );
+            }
+            print_message(&format!(
+                "to release the reservation early: {}",
+                commands::release(key, ticket)
+            ));
+        }
     }
     Ok(code)
-}
-
-async fn members_of(client: &Client, key: &str, ticket: u64) -> Result<Vec<String>, Error> {
-    let mut members = client.pool(key).await?.map(|pool| pool.members).unwrap_or_default();
-    members.retain(|member| member.holder.as_ref().is_some_and(|holder| holder.ticket == ticket));
-    Ok(members.into_iter().map(|member| member.name).collect())
-}
-
-fn describe_hold(state: &str, hold: &ManualHold) -> String {
-    format!("{state} until {}, ticket {}", time_text(hold.until), hold.ticket)
-}
-
-fn hold_json(key: &str, hold: &ManualHold) -> Value {
-    json!({ "key": key, "ticket": hold.ticket, "held": hold.is_held, "until": time_text(hold.until) })
 }
 
 pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Result<ExitCode> {
@@ -199,11 +267,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let foreign = extended.as_ref().and_then(|extended| extended.foreign.as_ref());
     let foreign = foreign.map(|hold| ColleaguesHold::new(hold, before.as_ref()));
     if let Some(foreign) = &foreign {
-        print_message(&format!(
-            "warning: you changed {}\n  To undo the change: {}",
-            foreign.describe(),
-            commands::undo_extend(key, foreign.hold, foreign.reason)
-        ));
+        print_message(&format!("you changed {}", foreign.describe()));
     }
 
     let until = extended.as_ref().map(|extended| time_text(extended.until));
@@ -241,16 +305,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
     let foreign = released.as_ref().and_then(|released| released.foreign.as_ref());
     let foreign = foreign.map(|hold| ColleaguesHold::new(hold, before.as_ref()));
     if let Some(foreign) = &foreign {
-        let caveat = if foreign.hold.permits.is_some() {
-            ", possibly with other members"
-        } else {
-            ""
-        };
-        print_message(&format!(
-            "warning: you released {}\n  To restore it{caveat}: {}",
-            foreign.describe(),
-            commands::undo_release(key, foreign.hold, foreign.reason)
-        ));
+        print_message(&format!("you released {}", foreign.describe()));
     }
 
     let (message, code) = if released.is_some() {
@@ -326,7 +381,7 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
     let advice = counterpart(subcommand).unwrap_or_default();
     let cause = match (state.and_then(manual_holds), ticket) {
         (None, _) => format!(
-            "either no manual hold matches, or the key has multiple manual holds. Select a hold with --ticket; \
+            "either no manual hold matches, or you do not have exactly one on this key. Select a hold with --ticket; \
              `ticketlock show` lists the ticket numbers. {advice}"
         ),
         (Some(holds), _) if holds.is_empty() => {
@@ -337,7 +392,7 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
             holds.join(", ")
         ),
         (Some(holds), None) => format!(
-            "the key has multiple manual holds. Select one of these: {}",
+            "you have no manual hold on this key, or several. Select one of these: {}",
             holds.join(", ")
         ),
     };

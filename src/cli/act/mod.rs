@@ -11,5 +11,7 @@ pub mod forget_server;
 pub mod freeze;
 mod freeze_report;
 pub mod hold;
+pub mod partitions;
 pub mod pool;
 pub mod queue;
+mod queued_hold;

@@ -140,7 +140,7 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
             print_result(output, &pool.key, &summary(&pool), &pool_json(&pool), 0)
         }
         PoolAction::Ls { prefix, literal } => {
-            literal.check_prefix(&prefix)?;
+            literal.check_listed_prefix(&prefix)?;
             list(&connection, &prefix, output).await
         }
         PoolAction::Show { key } => show(&connection, &key, output).await,

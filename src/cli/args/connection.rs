@@ -73,7 +73,7 @@ pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
         .user_agent(concat!("ticketlock-command/", env!("CARGO_PKG_VERSION")))
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct ServerArgs {
     /// Server URL: http://HOST:PORT or https://HOST:PORT.
     ///
@@ -179,11 +179,12 @@ const EXTRA_CA_VARIABLE: &str = "TICKETLOCK_EXTRA_CA";
 pub const TOKEN_VARIABLE: &str = "TICKETLOCK_TOKEN";
 
 /// For commands that send the name of the client to the server.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct ConnectionArgs {
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Name of this client, shown to other users and in the server's log. Default: USER@HOST.
+    /// Name of this client, shown to other users and in the server's log. Default: USER@HOST. Under sudo,
+    /// operator commands add the invoking user, as in root+ann@HOST.
     #[arg(long, env = "TICKETLOCK_OWNER")]
     #[arg(value_parser = StringValueParser::new().map(|name| name.trim_end_matches(['\r', '\n']).to_owned()))]
     pub owner: Option<String>,

@@ -2,7 +2,7 @@
 
 use ticketlock_client::Error;
 
-use crate::cli::lookalikes::{job_id_mistake, key_mistake, prefix_mistake};
+use crate::cli::lookalikes::{job_id_mistake, key_mistake, prefix_mistake, wildcard_mistake};
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct LiteralArg {
@@ -14,6 +14,11 @@ pub struct LiteralArg {
 impl LiteralArg {
     pub fn check_prefix(self, prefix: &str) -> Result<(), Error> {
         self.reject("prefix", prefix, prefix_mistake(prefix))
+    }
+
+    /// Checks the prefix of a command that only lists keys.
+    pub fn check_listed_prefix(self, prefix: &str) -> Result<(), Error> {
+        self.reject("prefix", prefix, wildcard_mistake(prefix))
     }
 
     /// `for_prefix` tells a user who meant several keys what to do instead.

@@ -28,6 +28,11 @@ pub fn counterpart(subcommand: &str) -> Option<&'static str> {
 /// Adds a tip to an error of the parser. `subcommand` is `None` if the parser has not recognised one.
 pub fn with_tip(mut error: clap::Error, subcommand: Option<&str>) -> clap::Error {
     match subcommand {
+        Some("freeze") if context_text(&error, ContextKind::InvalidArg) == Some("--no-replace") => {
+            let tip = "A freeze never replaces another operator's, so remove this option. To check for other freezes, \
+                       use `ticketlock freezes`.";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
         Some(name) => name_counterpart(&mut error, name),
         None => name_intended(&mut error),
     }

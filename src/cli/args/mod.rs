@@ -196,12 +196,13 @@ impl Command {
             | Self::Forget(ForgetArgs { connection, .. })
             | Self::EndPause(EndPauseArgs { connection, .. })
             | Self::ForgetServer(ForgetServerArgs { connection, .. })
-            | Self::Freeze(FreezeArgs { connection, .. })
-            | Self::Thaw(ThawArgs { connection, .. })
             | Self::Pool(PoolArgs { connection, .. })
             | Self::Cancel(CancelArgs { connection, .. }) => Some(&mut connection.server),
             Self::Hold(HoldArgs { manual, .. }) | Self::Release(ReleaseArgs { manual, .. }) => {
                 Some(&mut manual.connection.server)
+            }
+            Self::Freeze(FreezeArgs { target, .. }) | Self::Thaw(ThawArgs { target, .. }) => {
+                Some(&mut target.connection.server)
             }
             Self::Extend(extend) => Some(&mut extend.target.manual.connection.server),
             _ => None,
@@ -312,8 +313,8 @@ pub struct RenewArgs {
 #[command(
     after_help = "A job (--once, --every or --sequence) needs --succeeded or --failed. Without them, its lock is \
     released, a failure is recorded, and this command fails.\n\n\
-    For other locks, the default is a success. If the lock is not detached, its holder loses the lock and a failure is \
-    recorded.\n\n\
+    For other locks, no outcome is recorded without these options, so a monitored job needs --succeeded. If the lock \
+    is not detached, its holder loses it.\n\n\
     Exit status: 0 released, 64 released a job without an outcome, 76 not held with this token, 69 server unavailable."
 )]
 pub struct UnlockArgs {
@@ -326,8 +327,7 @@ pub struct UnlockArgs {
     /// Record a failure, so that a job can run again. NOTE optionally describes the failure.
     #[arg(long, value_name = "NOTE", num_args = 0..=1, default_missing_value = "")]
     pub failed: Option<String>,
-    /// Record a success, so that other hosts skip the job. This also applies if the lock is not detached, for example
-    /// because its holder crashed after finishing the job.
+    /// Record a success, so that other hosts skip the job and a monitored job is not overdue.
     #[arg(long, conflicts_with = "failed")]
     pub succeeded: bool,
     /// Output format.

@@ -14,8 +14,8 @@ use crate::cli::args;
 use crate::cli::client::host_name;
 use crate::cli::output::jobs::StalledJob;
 use crate::cli::output::{
-    describe_freeze, describe_obstacle, describe_promotion, or_another_client, pair, print_message, printable,
-    short_duration, status_line,
+    describe_freeze, describe_holders, describe_obstacle, describe_promotion, or_another_client, pair, print_message,
+    printable, short_duration, status_line,
 };
 use crate::cli::supervisor::processes::is_ancestor;
 
@@ -323,35 +323,4 @@ pub fn describe_blockers(holders: &[Holder]) -> String {
         return text;
     }
     format!("{text}; {}", entries.join(" "))
-}
-
-/// Describes holders, for example "held by alice@web1, pid 4711 (./deploy.sh), for 3m".
-pub fn describe_holders(holders: &[Holder]) -> String {
-    let Some((first, others)) = holders.split_first() else {
-        return String::new();
-    };
-
-    let metadata = |name: &str| first.metadata.get(name).map(|value| printable(value));
-    let mut text = match first.owner.as_str() {
-        "" => "held by another client".to_owned(),
-        owner => format!("held by {}", printable(owner)),
-    };
-    if let Some(pid) = metadata("pid") {
-        text += &format!(", pid {pid}");
-    }
-    if let Some(command) = metadata("command") {
-        text += &format!(" ({command})");
-    }
-    text += &format!(", for {}", short_duration(first.held));
-    if first.is_manual()
-        && let Some(until) = metadata("until")
-        && let Some(reason) = metadata("reason")
-    {
-        text += &format!(", until {until}: {reason}");
-    }
-
-    if !others.is_empty() {
-        text += &format!(", and {} more", others.len());
-    }
-    text
 }

@@ -112,6 +112,7 @@ fn promotion_json(promotion: &Promotion) -> Value {
 
 pub fn freeze_json(freeze: &Freeze) -> Value {
     json!({
+        "id": freeze.id,
         "prefix": freeze.scope.text(),
         "is_exact": matches!(freeze.scope, FreezeScope::Key(_)),
         "by": freeze.by,

@@ -95,7 +95,7 @@ async fn print_record(client: &Client, key: &str, history: &History) -> std::io:
 
 fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
     if let Some(prefix) = &args.prefix {
-        args.literal.check_prefix(prefix)?;
+        args.literal.check_listed_prefix(prefix)?;
     }
     let mut query = match &args.key {
         Some(key) if key.is_empty() => {

@@ -24,7 +24,7 @@ use crate::cli::output::{
 const FREEZES_NAMED_MAX: usize = 5;
 
 pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
-    args.literal.check_prefix(&args.prefix)?;
+    args.literal.check_listed_prefix(&args.prefix)?;
     let client = connect_without_owner(&args.server).await?;
     let (mut locks, scope) = client.list_with_scope(&args.prefix).await?;
     print_scope(scope.as_ref());

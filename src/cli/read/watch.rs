@@ -21,7 +21,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints events until the reader closes standard output. Reconnects if the server restarts.
 pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
-    args.literal.check_prefix(&args.prefix)?;
+    args.literal.check_listed_prefix(&args.prefix)?;
     let client = connect(&args.connection).await?;
     let mut is_connected = true;
     loop {

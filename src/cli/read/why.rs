@@ -9,12 +9,11 @@ use ticketlock_client::{Availability, Explanation, LockInfo, Mode, WaitStep};
 use super::state::{describe_last_contact, describe_revoke, describe_unacknowledged, pending_revokes, recorded_runs};
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
-use crate::cli::lock::progress::describe_holders;
 use crate::cli::output::jobs::{StalledJob, describe_record};
 use crate::cli::output::json::detailed_info_json;
 use crate::cli::output::{
-    Format, counted, describe_freeze, describe_obstacle, names_and_more, print_json, print_message, printable,
-    short_duration, shown_key,
+    Format, counted, describe_freeze, describe_holders, describe_obstacle, names_and_more, print_json, print_message,
+    printable, short_duration, shown_key,
 };
 
 /// Prints the holders of a key, and the keys for which they wait themselves.

@@ -330,7 +330,7 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
 
 /// Describes a freeze that blocks the move, with the command that lifts it on the servers at `endpoints`.
 fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
-    let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
+    let until = SystemTime::UNIX_EPOCH + freeze.unix_end();
     printable(&format!(
         "{} is frozen by {} until {}: {}. Waiters on these keys block the move until the freeze expires. Cancel the \
         waiters with `ticketlock cancel`, or thaw the keys to let the waiters run: {}",
@@ -338,7 +338,7 @@ fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
         or_operator(&freeze.notice.by),
         time_text(until),
         freeze.notice.reason,
-        commands::thaw(&freeze.scope.prefix, freeze.scope.is_exact, endpoints)
+        commands::thaw(&freeze.scope.prefix, freeze.scope.is_exact, &freeze.id(), endpoints)
     ))
 }
 

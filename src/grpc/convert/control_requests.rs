@@ -31,6 +31,15 @@ pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limit
     }
 }
 
+/// Validates the ID of a freeze.
+pub(in crate::grpc) fn freeze_id(id: &str) -> Result<&str, ApiError> {
+    if id.len() != 12 || !id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+        let problem = "expected 12 lowercase hexadecimal digits, as ListFreezes (`ticketlock freezes`) shows them";
+        return Err(ApiError::field(ErrorReason::InvalidFreeze, "id", problem));
+    }
+    Ok(id)
+}
+
 /// Validates a manual hold's `permits` and returns its lock mode. 0 means an exclusive hold of the whole key.
 pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode, ApiError> {
     if permits == 0 {

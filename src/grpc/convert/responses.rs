@@ -49,7 +49,6 @@ pub fn unlock_response(reply: &UnlockReply) -> v1::UnlockResponse {
     let result = match reply {
         UnlockReply::Released(released) => {
             response.hold_count = released.claims;
-            response.was_connected = released.was_at_work;
             response.outcome_was_required = released.was_outcome_required;
             v1::UnlockResult::Released
         }

@@ -165,11 +165,6 @@ impl LockApi {
         let mut unlock = requests::unlock_request(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self.full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))?;
-        if unlock.outcome_if_detached && unlock.token.is_none() {
-            let problem = "missing; required when outcome_if_detached is set";
-            return Err(ApiError::field(ErrorReason::InvalidToken, "fencing_token", problem));
-        }
-
         let reply = self.service.unlock(unlock).await?;
         Ok(calls::unlock_result(&self.telemetry, &reply))
     }

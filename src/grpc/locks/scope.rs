@@ -29,9 +29,16 @@ pub(in crate::grpc) fn of_prefixes(service: &Service, prefixes: &PrefixSet) -> O
         .map(|(_, owner)| owner.partition.as_str())
         .collect();
     others.remove(partition.name());
+
+    let other_partitions = Vec::from_iter(others.into_iter().take(OTHERS_MAX).map(str::to_owned));
+    let other_servers = other_partitions.iter().map(|name| v1::PartitionServers {
+        partition: name.clone(),
+        endpoints: assignment.addresses.get(name).cloned().unwrap_or_default(),
+    });
     Some(v1::PartitionScope {
         partition: partition.name().to_owned(),
-        other_partitions: others.into_iter().take(OTHERS_MAX).map(str::to_owned).collect(),
+        other_servers: other_servers.collect(),
+        other_partitions,
     })
 }
 
@@ -39,7 +46,7 @@ pub(in crate::grpc) fn of_prefixes(service: &Service, prefixes: &PrefixSet) -> O
 pub(in crate::grpc) fn of_own_key(service: &Service) -> Option<v1::PartitionScope> {
     service.store().info().partition().map(|partition| v1::PartitionScope {
         partition: partition.name().to_owned(),
-        other_partitions: Vec::new(),
+        ..v1::PartitionScope::default()
     })
 }
 

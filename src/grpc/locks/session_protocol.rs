@@ -258,14 +258,6 @@ impl Protocol {
 
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
-                if request.outcome_if_detached {
-                    let problem = "not supported on a Session stream; use the Unlock RPC";
-                    return Err(ApiError::field(
-                        ErrorReason::Unimplemented,
-                        "outcome_if_detached",
-                        problem,
-                    ));
-                }
                 let unlock = requests::take_unlock(owner, request, limits)?;
                 self.admit_holder(&unlock.key, |service, caller| {
                     calls::admit_unlock(service, caller, &unlock)

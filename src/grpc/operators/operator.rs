@@ -169,10 +169,8 @@ impl OperatorApi {
         let name = if end.is_some() { "ExtendHold" } else { "ReleaseHold" };
         let operation = self.admin.audit_log.start(request, name, details)?;
 
-        let caller = caller_of(request);
         let change = HoldChange {
             by: &by,
-            identity: caller.identity().filter(|_| !self.is_from_admin(request)),
             ticket: (ticket != 0).then_some(TicketId(ticket)),
             reason: &reason,
             end,

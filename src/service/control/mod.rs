@@ -19,7 +19,7 @@ use super::prefix_set::PrefixSet;
 use super::shard::Priority;
 use crate::status::{ApiError, ErrorReason};
 
-pub(crate) use freezes::{IfLonger, Replacement};
+pub(crate) use freezes::{FreezeChoice, IfLonger};
 pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools per server.
@@ -89,6 +89,13 @@ impl Service {
     /// Without an access file, all operators count as one identity.
     fn has_same_identity(&self, one: &Notice, other: &Notice) -> bool {
         self.config().access.is_none() || one.by.split('/').next() == other.by.split('/').next()
+    }
+
+    /// Returns true if two operator names stand for the same operator. A name starts with `IDENTITY/` unless it arrived
+    /// on the admin socket, so a name with an identity also matches the same name without it.
+    pub(super) fn is_same_operator(&self, one: &str, other: &str) -> bool {
+        let adds_identity = |long: &str, short: &str| long.split_once('/').is_some_and(|(_, name)| name == short);
+        one == other || (self.config().access.is_some() && (adds_identity(one, other) || adds_identity(other, one)))
     }
 
     /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects.

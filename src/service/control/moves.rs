@@ -224,14 +224,10 @@ impl Incoming {
                         self.pools.push(pool);
                     }
                 }
-                NumberedRecord::Freeze(_, freeze) => {
-                    for prefix in moved_prefixes(&freeze.scope) {
-                        let mut copy = Freeze::clone(&freeze);
-                        if prefix.len() > copy.scope.prefix.len() {
-                            copy.part_of.get_or_insert_with(|| Arc::clone(&freeze.scope.prefix));
-                            copy.scope.prefix = prefix.into();
-                        }
-                        self.freezes.push(Arc::new(copy));
+                NumberedRecord::Freeze(_, record) => {
+                    for prefix in moved_prefixes(&record.longest.scope) {
+                        let parts = record.freezes().map(|freeze| narrowed(freeze, &prefix));
+                        self.freezes.extend(parts);
                     }
                 }
                 _ => {}
@@ -240,18 +236,23 @@ impl Incoming {
     }
 }
 
-/// Adds a freeze from another partition. If one with the same scope exists, keeps whichever expires later. If the two
-/// derive from different freezes, the result represents both, so only a thaw of this exact scope lifts it.
-fn add_moved_freeze(all: &mut Vec<ActiveFreeze>, moved: ActiveFreeze) {
-    let Some(present) = all.iter_mut().find(|active| active.freeze.scope == moved.freeze.scope) else {
-        return all.push(moved);
-    };
-    let has_two_origins = present.freeze.part_of != moved.freeze.part_of;
-    if moved.end >= present.end {
-        *present = moved;
+/// Returns the part of a freeze that lies under a moved prefix.
+fn narrowed(freeze: &Freeze, prefix: &str) -> Arc<Freeze> {
+    let mut part = freeze.clone();
+    if prefix.len() > part.scope.prefix.len() {
+        part.part_of.get_or_insert_with(|| Arc::clone(&freeze.scope.prefix));
+        part.scope.prefix = prefix.into();
     }
-    if has_two_origins {
-        Arc::make_mut(&mut present.freeze).part_of = None;
+    Arc::new(part)
+}
+
+/// Adds a freeze from another partition. If this partition already has a version of it, keeps whichever expires later.
+fn add_moved_freeze(all: &mut Vec<ActiveFreeze>, moved: ActiveFreeze) {
+    let is_version = |freeze: &Freeze| freeze.scope == moved.freeze.scope && freeze.is_same_as(&moved.freeze);
+    match all.iter_mut().find(|active| is_version(&active.freeze)) {
+        Some(present) if present.end > moved.end => {}
+        Some(present) => *present = moved,
+        None => all.push(moved),
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner};
-use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
+use ticketlock_core::control::{Freeze, FreezeRecord, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
@@ -113,7 +113,7 @@ fn write_numbered<'a>(fields: &'a mut Fields, record: &NumberedRecord) -> &'a mu
         NumberedRecord::Release(number, release) => write_no_op(fields).message(17, |it| {
             it.number(1, *number).text(2, &release.key).number(3, release.slot)
         }),
-        NumberedRecord::Freeze(number, freeze) => fields.message(18, |it| write_freeze(it.number(1, *number), freeze)),
+        NumberedRecord::Freeze(number, record) => fields.message(18, |it| write_freezes(it.number(1, *number), record)),
         NumberedRecord::Pool(number, pool) => fields.message(19, |it| write_pool(it.number(1, *number), pool)),
         NumberedRecord::Members(number, members) => {
             fields.message(21, |it| write_further_members(it.number(1, *number), members))
@@ -276,7 +276,7 @@ fn write_unlock<'a>(fields: &'a mut Fields, unlock: &TokenUnlock) -> &'a mut Fie
     write_request(fields, &unlock.key, &unlock.owner, unlock.request_id);
     fields.number(4, unlock.token.0);
     fields.bytes(5, unlock.unlock_id.as_ref().map(|RequestId(id)| id.as_slice()));
-    fields.number(6, unlock.was_at_work).number(7, nanos(unlock.kept_for));
+    fields.number(7, nanos(unlock.kept_for));
     fields.number(8, unlock.was_outcome_required)
 }
 
@@ -334,6 +334,14 @@ fn write_further_members<'a>(fields: &'a mut Fields, members: &FurtherMembers) -
 
 fn write_notice<'a>(fields: &'a mut Fields, tag: u64, notice: &Notice) -> &'a mut Fields {
     fields.message(tag, |it| it.text(1, &notice.by).text(2, &notice.reason))
+}
+
+fn write_freezes<'a>(fields: &'a mut Fields, record: &FreezeRecord) -> &'a mut Fields {
+    write_freeze(fields, &record.longest);
+    for other in &record.others {
+        fields.message(8, |it| write_freeze(it, other));
+    }
+    fields
 }
 
 fn write_freeze<'a>(fields: &'a mut Fields, freeze: &Freeze) -> &'a mut Fields {

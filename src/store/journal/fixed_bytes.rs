@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner, WinnerState};
-use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
+use ticketlock_core::control::{
+    Freeze, FreezeRecord, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope,
+};
 use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
@@ -185,6 +187,13 @@ fn freeze() -> Arc<Freeze> {
         part_of: Some("deploy/".into()),
     };
     Arc::new(freeze)
+}
+
+fn freeze_record(others: usize) -> Arc<FreezeRecord> {
+    Arc::new(FreezeRecord {
+        longest: freeze(),
+        others: vec![freeze(); others],
+    })
 }
 
 fn winner(state: WinnerState) -> Winner {
@@ -434,7 +443,6 @@ fn runs_and_token_unlocks() {
         request_id: Some(RequestId([1; 16])),
         token: Token(13),
         unlock_id: Some(RequestId([2; 16])),
-        was_at_work: true,
         kept_for: seconds(90),
         ..TokenUnlock::default()
     };
@@ -446,7 +454,8 @@ fn runs_and_token_unlocks() {
 
 #[test]
 fn freezes_and_pools() {
-    check_record("freeze", NumberedRecord::Freeze(16, freeze()));
+    check_record("freeze", NumberedRecord::Freeze(16, freeze_record(0)));
+    check_record("several-freezes", NumberedRecord::Freeze(16, freeze_record(1)));
 
     let member = Member {
         name: "a".into(),
@@ -486,7 +495,7 @@ fn numbered_records_end_a_commit() {
         cause: None,
     };
     let commit = vec![
-        Change::PutNumbered(NumberedRecord::Freeze(16, freeze())),
+        Change::PutNumbered(NumberedRecord::Freeze(16, freeze_record(0))),
         Change::DeleteNumbered(16),
         deletion,
     ];

@@ -263,8 +263,7 @@ pub(super) struct WireUnlock {
     pub(super) token: u64,
     #[prost(bytes = "vec", tag = "5")]
     pub(super) unlock_id: Vec<u8>,
-    #[prost(bool, tag = "6")]
-    pub(super) was_at_work: bool,
+    // Tag 6 is taken: 0.13.0 writes a flag there.
     #[prost(uint64, tag = "7")]
     pub(super) kept_for: u64,
     #[prost(bool, tag = "8")]
@@ -396,6 +395,9 @@ pub(super) struct WireFreeze {
     pub(super) unix_time: u64,
     #[prost(string, optional, tag = "7")]
     pub(super) part_of: Option<String>,
+    /// The shorter freezes of the same scope, without `number` and `others`.
+    #[prost(message, repeated, tag = "8")]
+    pub(super) others: Vec<WireFreeze>,
 }
 
 #[derive(Clone, PartialEq, Message)]

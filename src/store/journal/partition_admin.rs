@@ -349,10 +349,10 @@ impl<J: Journals> Database<J> {
     ) -> Result<Vec<Arc<Freeze>>, DriverError> {
         let mut freezes = Vec::new();
         for record in self.load(owner_of(prefix, assignment)).await?.numbered() {
-            if let NumberedRecord::Freeze(_, freeze) = record
-                && keys.iter().any(|key| freeze.scope.contains(key))
+            if let NumberedRecord::Freeze(_, record) = record
+                && keys.iter().any(|key| record.longest.scope.contains(key))
             {
-                freezes.push(Arc::clone(freeze));
+                freezes.extend(record.freezes().cloned());
             }
         }
         Ok(freezes)
@@ -463,8 +463,8 @@ fn adopt_records(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)])
     for &(name, records) in journals {
         for record in records.numbered() {
             let (kind, scope) = match record {
-                NumberedRecord::Freeze(_, freeze) if freeze.unix_time + freeze.duration > unix_time() => {
-                    ("freeze", freeze.scope.clone())
+                NumberedRecord::Freeze(_, record) if record.longest.unix_end() > unix_time() => {
+                    ("freeze", record.longest.scope.clone())
                 }
                 NumberedRecord::Pool(_, pool) => ("pool", Scope::new(Arc::clone(&pool.key), true)),
                 NumberedRecord::Run(run) if run.is_binding() || run.correction.is_some() => {

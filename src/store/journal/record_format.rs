@@ -23,7 +23,7 @@ use ticketlock_core::types::{
 };
 
 use self::details::{
-    add_extras, cause_in, freeze_from_wire, further_members_from_wire, pool_from_wire, release_from_wire,
+    add_extras, cause_in, freezes_from_wire, further_members_from_wire, pool_from_wire, release_from_wire,
     run_from_wire, skip_from_wire, unlock_from_wire,
 };
 use super::messages::{
@@ -146,7 +146,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<Option<(u32, Change, St
     } else if let Some(release) = put_release {
         Some(release_from_wire(*release))
     } else if let Some(freeze) = put_freeze {
-        Some(NumberedRecord::Freeze(freeze.number, freeze_from_wire(*freeze)))
+        Some(NumberedRecord::Freeze(freeze.number, freezes_from_wire(*freeze)))
     } else if let Some(pool) = put_pool {
         Some(pool_from_wire(*pool))
     } else if let Some(skip) = put_skip {

@@ -15,6 +15,7 @@ use crate::site::{Site, recorded, refused, within};
 fn thaw(prefix: &str) -> v1::ThawRequest {
     v1::ThawRequest {
         prefix: Some(prefix.into()),
+        by: "ann".into(),
         ..Default::default()
     }
 }
@@ -29,62 +30,187 @@ fn promote(key: &str, ticket: u64, skip_overtaken: bool) -> v1::PromoteRequest {
     }
 }
 
+fn freeze_by(by: &str, reason: &str, seconds: i64) -> v1::FreezeRequest {
+    v1::FreezeRequest {
+        by: by.into(),
+        reason: reason.into(),
+        duration: proto_duration(seconds, 0),
+        ..freeze("deploy/")
+    }
+}
+
+async fn listed(site: &Site) -> Vec<v1::Freeze> {
+    let response = site
+        .control()
+        .await
+        .list_freezes(v1::ListFreezesRequest::default())
+        .await;
+    response.expect("listed").into_inner().freezes
+}
+
 #[tokio::test]
-async fn a_replaced_freeze_is_named_or_kept() {
+async fn only_the_same_operator_and_reason_update_a_freeze() {
     let site = Site::start("");
     let mut control = site.control().await;
-    let mut of_ann = freeze("deploy/");
-    of_ann.no_replace = true;
-    let first = control.freeze(of_ann.clone()).await.expect("frozen").into_inner();
-    assert_eq!(first.replaced, None);
-    let repeated = control.freeze(of_ann.clone()).await.expect("a retry").into_inner();
+    let mut set = async |by, reason, seconds| {
+        let response = control.freeze(freeze_by(by, reason, seconds)).await;
+        response.expect("frozen").into_inner()
+    };
 
-    let mut of_bob = of_ann;
-    of_bob.by = "bob".into();
-    of_bob.duration = proto_duration(60, 0);
-    let status = control.freeze(of_bob.clone()).await.expect_err("refused");
-    assert_eq!(code_and_reason(&status), (Code::AlreadyExists, "ALREADY_FROZEN".into()));
-    assert!(status.message().starts_with("ann has already frozen"), "{status}");
+    let first = set("ann", "release", 600).await;
+    let of_bob = set("bob", "release", 60).await;
+    assert_eq!(of_bob.replaced, None);
+    assert_eq!(of_bob.others, Vec::from_iter(first.freeze.clone()));
+    let other_reason = set("ann", "incident", 900).await;
+    let updated = set("ann", "release", 3_600).await;
+    assert_eq!(updated.replaced, first.freeze);
+    assert_eq!(site.audited("Freeze")[3]["result"]["replaced"]["reason"], "release");
 
-    of_bob.no_replace = false;
-    of_bob.shorten = true;
-    let second = control.freeze(of_bob).await.expect("frozen").into_inner();
-    assert_eq!(second.replaced, repeated.freeze);
-    let records = site.audited("Freeze");
-    assert_eq!(records[2]["result"]["error"], "ALREADY_FROZEN");
-    assert_eq!(records[3]["result"]["replaced"]["by"], "ann");
-    assert_eq!(records[3]["result"]["replaced"]["reason"], "release");
+    let expected = [updated, other_reason, of_bob].map(|response| response.freeze.expect("a freeze"));
+    assert_eq!(expected[0].id, first.freeze.expect("a freeze").id);
+    assert_eq!(listed(&site).await, expected);
+    assert_eq!(listed(&site.restart()).await, expected);
+}
+
+#[tokio::test]
+async fn no_replace_is_rejected() {
+    let site = Site::start("");
+    let mut guarded = freeze("deploy/");
+    guarded.no_replace = true;
+    let status = site.control().await.freeze(guarded).await.expect_err("rejected");
+    assert_eq!(
+        code_and_reason(&status),
+        (Code::InvalidArgument, "INVALID_FREEZE".into())
+    );
+    assert_eq!(listed(&site).await, []);
+}
+
+#[tokio::test]
+async fn a_thaw_needs_an_id_unless_the_caller_has_exactly_one_freeze() {
+    let site = Site::start("");
+    let mut control = site.control().await;
+    for (by, reason, seconds) in [("ann", "release", 900), ("ann", "audit", 600), ("bob", "incident", 300)] {
+        control.freeze(freeze_by(by, reason, seconds)).await.expect("frozen");
+    }
+    let all = listed(&site).await;
+    let _waiter = site.enqueue(request("deploy/web", "ci")).await;
+    let thaw_as = |by: &str, id: Option<&str>| v1::ThawRequest {
+        by: by.into(),
+        id: id.map(Into::into),
+        ..thaw("deploy/")
+    };
+
+    for by in ["ann", "eve"] {
+        let status = control.thaw(thaw_as(by, None)).await.expect_err("rejected");
+        let expected = (Code::FailedPrecondition, "FREEZE_ID_REQUIRED".into());
+        assert_eq!(code_and_reason(&status), expected);
+        for freeze in &all {
+            let entry = format!("ID {} by {}", freeze.id, freeze.by);
+            assert!(status.message().contains(&entry), "{status}");
+        }
+    }
+    for id in ["", "release"] {
+        assert_eq!(
+            reason_of(control.thaw(thaw_as("bob", Some(id))).await),
+            "INVALID_FREEZE"
+        );
+    }
+    let unknown = control.thaw(thaw_as("bob", Some("000000000000"))).await;
+    assert!(!unknown.expect("answered").get_ref().thawed);
+    // Permissions apply to the prefix, so an ID must not reach beyond it.
+    let mut narrower = thaw_as("bob", Some(&all[0].id));
+    narrower.prefix = Some("deploy/web".into());
+    assert!(!control.thaw(narrower).await.expect("answered").get_ref().thawed);
+    assert_eq!(listed(&site).await, all);
+
+    let requests = [
+        thaw_as("eve", Some(&all[0].id)),
+        thaw_as("ann", None),
+        thaw_as("bob", None),
+    ];
+    for (position, request) in requests.into_iter().enumerate() {
+        let thawed = control.thaw(request).await.expect("thawed").into_inner();
+        assert_eq!(thawed.ended, all[position..=position]);
+        assert_eq!(thawed.remaining, all[position + 1..]);
+        assert_eq!(thawed.waiters_total, u64::from(thawed.remaining.is_empty()));
+    }
+}
+
+#[tokio::test]
+async fn an_operator_is_the_same_on_the_socket_but_not_under_another_identity() {
+    let site = Site::with_tokens("");
+    let mut remote = ControlServiceClient::new(site.channel().await);
+    let mut socket = site.control().await;
+
+    remote
+        .freeze(with_token(Some("ops"), freeze("k")))
+        .await
+        .expect("frozen");
+    let of_team = remote.thaw(with_token(Some("team"), thaw("k"))).await;
+    assert_eq!(reason_of(of_team), "FREEZE_ID_REQUIRED");
+    assert!(socket.thaw(thaw("k")).await.expect("thawed").get_ref().thawed);
+
+    // A 0.13.0 CLI has no IDs, so it passes the owner from the error.
+    remote
+        .freeze(with_token(Some("ops"), freeze("k")))
+        .await
+        .expect("frozen");
+    let mut as_owner = thaw("k");
+    as_owner.by = "ops/ann".into();
+    let thawed = remote.thaw(with_token(Some("team"), as_owner)).await;
+    assert!(thawed.expect("thawed").get_ref().thawed);
+}
+
+#[tokio::test]
+async fn a_shortened_freeze_that_another_outlasts_is_an_error() {
+    let site = Site::start("");
+    let mut control = site.control().await;
+    control.freeze(freeze_by("ann", "release", 600)).await.expect("frozen");
+    control.freeze(freeze_by("bob", "audit", 3_600)).await.expect("frozen");
+
+    let mut shorter = freeze_by("bob", "audit", 60);
+    shorter.shorten = true;
+    let status = control.freeze(shorter).await.expect_err("outlasted");
+    assert_eq!(
+        code_and_reason(&status),
+        (Code::FailedPrecondition, "STILL_FROZEN".into())
+    );
+    assert!(status.message().contains("by ann"), "{status}");
+    let longest_first = Vec::from_iter(listed(&site).await.into_iter().map(|it| it.by));
+    assert_eq!(longest_first, ["ann", "bob"]);
+}
+
+#[tokio::test]
+async fn the_freezes_of_the_same_keys_are_limited_and_fit_into_an_error() {
+    let site = Site::start("shards = 2");
+    let mut control = site.control().await;
+    let numbered = |number| freeze_by("ann", &format!("{number}{}", "é".repeat(120)), 600);
+    for number in 0..100 {
+        control.freeze(numbered(number)).await.expect("frozen");
+    }
+    assert_eq!(reason_of(control.freeze(numbered(100)).await), "TOO_MANY_DEFINITIONS");
+    control.freeze(numbered(0)).await.expect("updated");
+    assert_eq!(reason_of(control.thaw(thaw("deploy/")).await), "FREEZE_ID_REQUIRED");
 }
 
 #[tokio::test]
 async fn a_freeze_is_only_shortened_on_request() {
     let site = Site::start("");
     let mut control = site.control().await;
-    let lasting = |seconds, reason: &str| v1::FreezeRequest {
-        duration: proto_duration(seconds, 0),
-        reason: reason.into(),
-        ..freeze("deploy/")
-    };
+    let lasting = |seconds| freeze_by("ann", "release", seconds);
     let end_of = |freeze: Option<v1::Freeze>| freeze.and_then(|freeze| freeze.until).expect("a freeze").seconds;
-    control.freeze(lasting(3_600, "release")).await.expect("frozen");
+    control.freeze(lasting(3_600)).await.expect("frozen");
 
-    for reason in ["release", "maintenance"] {
-        let status = control.freeze(lasting(60, reason)).await.expect_err("rejected");
-        let expected = (Code::FailedPrecondition, "WOULD_SHORTEN_FREEZE".into());
-        assert_eq!(code_and_reason(&status), expected);
-    }
+    let status = control.freeze(lasting(60)).await.expect_err("rejected");
+    let expected = (Code::FailedPrecondition, "WOULD_SHORTEN_FREEZE".into());
+    assert_eq!(code_and_reason(&status), expected);
 
-    // A request for the same expiry can arrive a little early. It changes the reason, and shortens nothing.
-    let renamed = control
-        .freeze(lasting(3_599, "audit"))
-        .await
-        .expect("frozen")
-        .into_inner();
-    assert_eq!(renamed.replaced.as_ref().expect("replaced").reason, "release");
-    let end = end_of(renamed.freeze);
-    assert!(end >= end_of(renamed.replaced));
+    // A request for the same expiry can arrive a little early. It shortens nothing.
+    let repeated = control.freeze(lasting(3_599)).await.expect("frozen").into_inner();
+    let end = end_of(repeated.freeze);
+    assert!(end >= end_of(repeated.replaced));
 
-    let mut shorter = lasting(60, "maintenance");
+    let mut shorter = lasting(60);
     shorter.shorten = true;
     let shortened = control.freeze(shorter.clone()).await.expect("shortened").into_inner();
     assert!(end_of(shortened.freeze) < end - 3_000);

@@ -2,9 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "tests")]
 
-use test_support::calls::{expect_error, request};
-use test_support::test_session::TestSession;
-use ticketlock::internals::status::ErrorReason;
+use test_support::calls::request;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::OutcomeStatus::{Failure, Success};
 
@@ -159,27 +157,8 @@ async fn stopped_runs_are_no_failures() {
     }
 }
 
-/// Goal: a lock with LEASE counts as detached although its stream is open, as that of a library is, unless it belongs to a running command.
-#[tokio::test]
-async fn a_connected_lease_is_only_at_work_in_a_command() {
-    let site = Site::start("");
-    for (key, is_command) in [("library", false), ("command", true)] {
-        let mut request = once(key, "ann", "monday");
-        request.set_on_disconnect(v1::OnDisconnect::Lease);
-        if is_command {
-            request.metadata.insert("pid".to_owned(), "7".to_owned());
-        }
-        let (_stream, grant) = site.acquire(request).await;
-        let by_stranger = v1::UnlockRequest {
-            outcome_if_detached: true,
-            ..unlock_with(key, &grant, Success)
-        };
-        assert_eq!(site.unlock(by_stranger).await.was_connected, is_command);
-    }
-}
-
 /// Goal: an outcome that the application did not choose is no success of a job with `once`, also when the unlock is retried
-/// after a restart. Other locks record it.
+/// after a restart. Other locks record no outcome.
 #[tokio::test]
 async fn a_job_needs_a_chosen_outcome() {
     let site = Site::start("");
@@ -200,52 +179,25 @@ async fn a_job_needs_a_chosen_outcome() {
     };
     let (_stream, grant) = site.acquire(recorded).await;
     assert!(!site.unlock(by_default("other", &grant)).await.outcome_was_required);
-    assert!(
-        site.history("other", |it| it.only_failures = true)
-            .await
-            .events
-            .is_empty()
-    );
+    assert_eq!(latest_outcome(&site, "other").await, v1::OutcomeStatus::Unspecified);
 }
 
-/// Goal: with `outcome_if_detached`, a success only counts for a lock that no connected holder works under.
+/// Goal: a caller that relies on the obsolete `outcome_if_detached` cannot record the success of a running job.
 #[tokio::test]
-async fn a_stranger_only_reports_the_success_of_a_detached_lock() {
+async fn the_obsolete_guard_records_no_success() {
     let site = Site::start("");
-    let by_stranger = |grant| v1::UnlockRequest {
+    let (_stream, grant) = site.acquire(recorded("job", "ann")).await;
+    let by_stranger = v1::UnlockRequest {
         outcome_if_detached: true,
-        ..unlock_with("job", grant, Success)
+        ..unlock_with("job", &grant, Success)
     };
-    let (_stream, at_work) = site.acquire(once("job", "ann", "monday")).await;
-    assert!(site.unlock(by_stranger(&at_work)).await.was_connected);
-    assert_eq!(
-        owners(&site.history("job", |it| it.only_failures = true).await),
-        ["ann"]
-    );
+    site.unlock(by_stranger).await;
+    assert_eq!(latest_outcome(&site, "job").await, v1::OutcomeStatus::Unspecified);
+}
 
-    let detached = super::try_once("job", "monday");
-    let response = site.locks().await.try_lock(detached).await.expect("answered");
-    let Some(v1::try_lock_response::Result::Granted(detached)) = response.into_inner().result else {
-        panic!("the job can run again");
-    };
-    assert!(!site.unlock(by_stranger(&detached)).await.was_connected);
-    let refused = site.refusal(once("job", "bob", "monday")).await;
-    assert_eq!(refused.reason(), v1::RefusedReason::AlreadyDone);
-
-    let without_token = v1::UnlockRequest {
-        fencing_token: 0,
-        owner: "ann".into(),
-        request_id: vec![1; 16],
-        ..by_stranger(&detached)
-    };
-    expect_error(
-        site.locks().await.unlock(without_token).await,
-        ErrorReason::InvalidToken,
-    );
-    let mut session = TestSession::open(&mut site.locks().await, "ann", 1).await;
-    session.send_calls([(1, v1::session_call::Call::Unlock(by_stranger(&detached)))]);
-    let (_, _, event) = session.next_event().await;
-    assert!(matches!(event, v1::session_event::Event::Error(error) if error.message.contains("outcome_if_detached")));
+async fn latest_outcome(site: &Site, key: &str) -> v1::OutcomeStatus {
+    let past = site.history(key, |_| {}).await.events.pop().expect("a run");
+    past.event.expect("an event").outcome.unwrap_or_default().status()
 }
 
 #[tokio::test]

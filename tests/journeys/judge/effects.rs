@@ -4,7 +4,7 @@ use super::Finding;
 use super::holders::is_excused_by_power_loss;
 use crate::operator::REASON;
 use crate::plan::{CONFLICT_CODE, SKIP_CODE};
-use crate::record::{Act, HistoryEntry, Hold, Journey, LOSS_MESSAGE, Round};
+use crate::record::{Act, HistoryEntry, Hold, Journey, LOSS_MESSAGE, NO_OUTCOME, Round};
 use crate::traveller::Interface;
 
 pub const HISTORY: &str = "the history is true";
@@ -66,7 +66,7 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
         return Some("the unlock was confirmed, but the history has another end");
     }
     let is_job = journey.plan.interface == Interface::Command && !journey.plan.has("detach");
-    if is_job && entry.event == "released" && entry.outcome.is_empty() {
+    if is_job && entry.event == "released" && entry.outcome == NO_OUTCOME && !round.has_foreign_unlock(entry) {
         return Some("the job has run, but the history has neither a result nor a loss");
     }
     None

@@ -4,7 +4,8 @@
 //!   otherwise, and nobody else has it.
 //! - [`queue`]: requests are granted in the order of their arrival, and promoted ones first.
 //! - [`times`]: `min_hold`, `lock_delay`, `revoke --within` and the pause after a power loss last as promised.
-//! - [`unlocks`]: an unlock by somebody else is a loss, and only a detached lock succeeds by its token alone.
+//! - [`unlocks`]: an unlock by somebody else is a loss, and records only the outcome that it reports.
+//! - [`freezes`]: only its owner or its ID ends a freeze.
 //! - [`effects`]: a reported success has had its effect, and the history agrees.
 //! - [`jobs`]: unless an operator corrects the record, a job does not run after its success, nor an older deployment
 //!   after a newer one has succeeded.
@@ -18,6 +19,7 @@
 mod availability;
 mod effects;
 mod ends;
+mod freezes;
 mod holders;
 mod jobs;
 mod queue;
@@ -109,6 +111,7 @@ pub fn judge(round: &Round) -> Vec<Finding<'_>> {
     queue::check(round, &mut findings);
     times::check(round, &mut findings);
     unlocks::check(round, &mut findings);
+    freezes::check(round, &mut findings);
     records::check(round, &mut findings);
     effects::check(round, &mut findings);
     jobs::check(round, &mut findings);

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use ticketlock_history::Time;
 
-use super::{availability, effects, ends, holders, jobs, judge, queue, records, skips, times, unlocks};
+use super::{availability, effects, ends, freezes, holders, jobs, judge, queue, records, skips, times, unlocks};
 use crate::operator::READS_AFTER_DEADLINE;
 use crate::plan::Plan;
 use crate::record::{
-    Act, Answer, Claim, HistoryEntry, Hold, Journey, Notice, PowerLoss, Read, RecordKind, Round, Trial, Unlock, Waiter,
-    Winner, Withdrawal,
+    Act, Answer, Claim, FreezeCommand, FreezeEffect, HistoryEntry, Hold, Journey, NO_OUTCOME, Notice, PowerLoss, Read,
+    RecordKind, Round, Trial, Unlock, Waiter, Winner, Withdrawal,
 };
 use crate::site::OPERATOR;
 use crate::table::TABLE;
@@ -369,23 +369,40 @@ fn an_unlock_by_somebody_else_is_a_loss() {
 }
 
 #[test]
-fn a_crashed_holder_is_not_detached() {
-    let unlocked = |option, interface| {
+fn an_unlock_without_an_outcome_records_none() {
+    for (option, outcome) in [("detach", "SUCCESS"), ("lease", "SUCCESS"), ("lease", "FAILURE")] {
         let mut round = success(option).with_act(2, "unlock_holder", |act| act.token = Some(1));
-        round.last_journey().plan.interface = interface;
+        round.last_journey().plan.interface = Interface::Go;
         round.last_journey().interruptions.push("kill_holding");
         round.last_hold().unlock = None;
-        round
-    };
-    check(unlocked("detach", Interface::Go), unlocks::OUTCOME, |round| {
-        round.last_journey().plan.options.clear()
-    });
-    check(unlocked("detach", Interface::Go), unlocks::OUTCOME, |round| {
-        round.last_entry().outcome = "FAILURE".to_owned()
-    });
-    check(unlocked("lease", Interface::Http), unlocks::OUTCOME, |round| {
-        round.last_journey().plan.options.push(TABLE.option("states_facts"))
-    });
+        round.last_entry().outcome = NO_OUTCOME.to_owned();
+        check(round, unlocks::OUTCOME, |round| {
+            round.last_entry().outcome = outcome.to_owned()
+        });
+    }
+}
+
+#[test]
+fn a_colleague_ends_a_freeze_only_by_its_id() {
+    for wrong_effect in [FreezeEffect::LiftedOwn, FreezeEffect::Lifted("other".to_owned())] {
+        let mut round = Round::default();
+        for (second, operator, effect) in [
+            (1, "ann", FreezeEffect::Set("id".to_owned())),
+            (2, "bob", FreezeEffect::Lifted("id".to_owned())),
+            (3, "ann", FreezeEffect::Listed(Vec::new())),
+        ] {
+            round.freeze_commands.push(FreezeCommand {
+                operator: operator.to_owned(),
+                effect,
+                sent_at: Time::from_secs(second),
+                answered_at: Some(Time::from_secs(second)),
+                story: String::new(),
+            });
+        }
+        check(round, freezes::RULE, |round| {
+            round.freeze_commands.get_mut(1).expect("the thaw").effect = wrong_effect;
+        });
+    }
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use super::Finding;
 use super::holders::is_excused_by_power_loss;
-use crate::record::{Act, Answer, HistoryEntry, Hold, Journey, Round};
+use crate::record::{Act, Answer, HistoryEntry, Hold, Journey, NO_OUTCOME, Round};
 
 pub const LOSS: &str = "a holder can tell its own unlock from that of somebody else";
-pub const OUTCOME: &str = "only a detached lock that is no job succeeds by its token alone";
+pub const OUTCOME: &str = "an unlock by token records only the outcome that it reports";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for (journey, hold) in round.holds() {
@@ -56,22 +56,15 @@ fn has_wrong_outcome(round: &Round, journey: &Journey, entry: &HistoryEntry) -> 
     if is_reported && (!is_confirmed || journey.plan.has("reenter_last")) {
         return false;
     }
-    !acts
-        .iter()
-        .any(|act| can_record(round, act, journey, hold, &entry.outcome))
+    !acts.iter().any(|act| can_record(act, journey, &entry.outcome))
 }
 
-fn can_record(round: &Round, act: &Act, journey: &Journey, hold: Option<&Hold>, outcome: &str) -> bool {
-    let plan = &journey.plan;
-    match (act.name, outcome) {
-        ("unlock_as_success", "SUCCESS") | ("unlock_as_failure", "FAILURE") => true,
-        ("unlock_holder", _) if plan.depends_on_runs() => outcome == "FAILURE",
-        ("unlock_holder", "SUCCESS") => {
-            let may_lack_stream =
-                plan.has("lease") || plan.has("no_wait") || plan.reenters() || round.is_disturbed(journey);
-            plan.has("detach") || round.allows("unstated_facts", plan.states_nothing() && may_lack_stream)
-        }
-        ("unlock_holder", "FAILURE") => !plan.has("detach") || hold.is_none_or(|hold| act.sent_at < hold.granted_at),
-        _ => false,
-    }
+fn can_record(act: &Act, journey: &Journey, outcome: &str) -> bool {
+    let expected = match act.name {
+        "unlock_as_success" => "SUCCESS",
+        "unlock_as_failure" => "FAILURE",
+        _ if journey.plan.depends_on_runs() => "FAILURE",
+        _ => NO_OUTCOME,
+    };
+    outcome == expected
 }

@@ -119,6 +119,7 @@ class Guides:
         self.operate(FREEZES, "promote deploy/db")
         job.expect_status(0)
 
+        self.operate(FREEZES, "thaw deploy/")
         self.operate(FREEZES, "--until")
         job = self.start_frozen("ticketlock lock deploy/web -- ./deploy.sh")
         self.operate(FREEZES, "thaw deploy/")

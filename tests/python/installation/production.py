@@ -332,12 +332,14 @@ class ProductionTest(HostsTest):
 
         active, standby = self.wait_for_roles()
         output = self.machines[standby].run(
-            "ticketlock freeze other/ --for 1h --reason test"
+            "ticketlock freeze other/ --for 1h --reason test --owner ops"
         )
         self.assertRegex(
             output, f"is a standby; connecting to .*{active}.* with the access token"
         )
-        self.assertNotIn("standby", self.machines[active].run("ticketlock thaw other/"))
+        self.assertNotIn(
+            "standby", self.machines[active].run("ticketlock thaw other/ --owner ops")
+        )
 
     def renew_certificates(self) -> None:
         def has_new_certificate(name: str) -> bool:

@@ -138,7 +138,7 @@ class PoolsPageTest(ManualTest):
         self.assertEqual(self.take_free_members(), ["a", "c"])
 
     def test_jobs_wait_until_the_thaw(self) -> None:
-        self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*release 4\.2$")
+        self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*release 4\.2 ")
         status, output = self.start(
             "ticketlock lock deploy/new --no-wait -- ./deploy.sh"
         ).finish()
@@ -149,21 +149,19 @@ class PoolsPageTest(ManualTest):
         self.output_of(THAW)
         self.check_success(job, "deploying")
 
-    def test_the_later_end_of_two_freezes_wins(self) -> None:
+    def test_a_thaw_leaves_the_freeze_of_a_colleague(self) -> None:
         self.variables["TZ"] = zone_at_noon()
         *_, weekend = CRON_LINE.split(maxsplit=6)
-        for shorter in (FREEZE_UNTIL, weekend):
-            with self.subTest(shorter):
-                self.output_of(shorter)
-                self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*4\.2$")
-                longer = self.output_of("ticketlock freezes")
+        for scheduled in (FREEZE_UNTIL, weekend):
+            with self.subTest(scheduled):
+                self.output_of(scheduled, OPERATOR="bob")
+                of_colleague = self.output_of("ticketlock freezes")
+                self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*4\.2 ")
 
-                of_colleague = self.output_of(shorter, OPERATOR="bob")
-                self.assertRegex(
-                    of_colleague, r"kept the existing freeze .*release 4\.2"
-                )
-                self.assertEqual(self.output_of("ticketlock freezes"), longer)
-                self.output_of(THAW)
+                self.assertIn("still frozen by bob", self.output_of(THAW))
+                self.assertEqual(self.output_of("ticketlock freezes"), of_colleague)
+
+                self.output_of(f"{THAW.strip()} --id {of_colleague.split()[-1]}")
 
     def test_a_job_that_needs_a_second_lock_can_be_let_through(self) -> None:
         inner = "ticketlock lock deploy/db --owner release -- echo migrated"

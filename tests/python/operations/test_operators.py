@@ -66,7 +66,9 @@ class OperatorsTest(unittest.TestCase):
         server = self.start()
         self.run_command("lock", "web", "--detach", "--ttl", "10m")
         for key, length in [("web", "1h"), ("frozen", "3d"), ("brief", "4s")]:
-            self.run_command("hold", key, "--for", length, "--reason", "the move")
+            self.run_command(
+                "hold", key, "--queue", "--for", length, "--reason", "the move"
+            )
         wait_for(
             "the end of the short hold",
             lambda: "brief" not in self.run_command("ls"),

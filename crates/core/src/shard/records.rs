@@ -11,7 +11,6 @@ use hashbrown::HashMap;
 use slab::Slab;
 
 use crate::config::Config;
-use crate::control::ActiveFreeze;
 use crate::output::Step;
 use crate::record::{Change, ClaimRecord, HoldRecord, HolderState, NumberedRecord, Records, TicketRecord};
 use crate::shard::Shard;
@@ -23,7 +22,7 @@ use crate::shard::lock::indexes::spares::Spares;
 use crate::shard::lock::indexes::ticket_list::TicketList;
 use crate::shard::lock::indexes::timer_heap::TimerHeap;
 use crate::shard::lock::state::{Claim, Hold, Ticket, TicketIndex, UNSORTED_KEYS};
-use crate::shard::operators::freeze_index::{Freezes, StoredFreeze};
+use crate::shard::operators::freeze_index::Freezes;
 use crate::shard::requests::unlock_memory::UnlockMemory;
 use crate::types::{Outcome, Time};
 
@@ -64,7 +63,6 @@ impl Shard {
     /// Restores the runs, freezes, pools and other numbered records. They arrive in any order, so pools are added last,
     /// once the use of their members is known.
     pub(crate) fn recover_numbered(&mut self, records: Vec<NumberedRecord>, unix_time: Duration) {
-        let mut freezes = Vec::new();
         let mut pools = Vec::new();
         let mut runs = Vec::new();
         // For each key, the record number of each slot's latest release.
@@ -76,10 +74,7 @@ impl Shard {
                 NumberedRecord::Unrun(skip) => self.skips.insert(skip),
                 NumberedRecord::Unlock(unlock) => self.index_unlock(unlock),
                 NumberedRecord::Members(number, members) => self.add_further_members(number, members),
-                NumberedRecord::Freeze(number, freeze) => {
-                    let active = ActiveFreeze::new(freeze, unix_time, self.now);
-                    freezes.push(StoredFreeze { number, active });
-                }
+                NumberedRecord::Freeze(number, record) => self.recover_freezes(number, &record, unix_time),
                 NumberedRecord::Pool(number, pool) => pools.push((number, pool)),
                 NumberedRecord::Release(number, release) => {
                     let of_key = releases.entry(Arc::clone(&release.key)).or_default();
@@ -89,7 +84,6 @@ impl Shard {
         }
 
         self.runs.restore(runs, unix_time.as_secs());
-        self.freezes = Freezes::new(freezes);
         for (number, pool) in pools {
             let releases = releases.remove(&pool.key).unwrap_or_default();
             self.add_pool(number, pool, releases);

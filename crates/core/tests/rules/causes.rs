@@ -109,7 +109,7 @@ fn an_overtaken_job_names_the_operator() {
 fn a_wait_that_ends_in_a_freeze_names_it() {
     let scope = Scope::new("k", false);
     let cause = check(Job::default(), |harness| {
-        Control::Freeze(scope.clone(), 2 * WAIT_TIMEOUT).run(harness);
+        Control::Freeze(scope.clone(), "op".into(), 2 * WAIT_TIMEOUT).run(harness);
     });
     let Cause::Frozen(freeze) = cause else {
         panic!("{cause:?}")

@@ -12,8 +12,9 @@ use crate::harness::{SentEvent, ShardHarness};
 
 #[derive(Clone, Debug)]
 pub enum Control {
-    Freeze(Scope, Duration),
-    Thaw(Scope),
+    /// Sets or updates the freeze that the named operator has of the scope.
+    Freeze(Scope, Arc<str>, Duration),
+    Thaw(Scope, Arc<str>),
     Pool(Arc<str>, PoolChange),
     /// Promotes the waiter at this position.
     Promote {
@@ -35,13 +36,18 @@ impl Control {
         let (refusal, mut sent) = harness.change(|shard, now, step| {
             let mut freezes = Vec::from_iter(shard.freezes().cloned());
             match self {
-                Self::Freeze(scope, duration) => {
-                    let mut freeze = Freeze::default();
-                    (freeze.scope, freeze.notice) = (scope.clone(), notice());
-                    (freeze.duration, freeze.unix_time) = (*duration, unix_time);
+                Self::Freeze(scope, by, duration) => {
+                    let freeze = Freeze {
+                        scope: scope.clone(),
+                        notice: Notice::new(Arc::clone(by), "why"),
+                        duration: *duration,
+                        unix_time,
+                        part_of: None,
+                    };
+                    freezes.retain(|it| !it.freeze.is_same_as(&freeze));
                     freezes.push(ActiveFreeze::new(Arc::new(freeze), unix_time, now));
                 }
-                Self::Thaw(scope) => freezes.retain(|it| it.freeze.scope != *scope),
+                Self::Thaw(scope, by) => freezes.retain(|it| it.freeze.scope != *scope || it.freeze.notice.by != *by),
                 Self::Pool(key, change) => {
                     return shard
                         .change_pool(key, change.clone(), now, step)
@@ -75,7 +81,7 @@ impl Control {
     /// Makes the duration differ from those of all other operations.
     pub fn numbered(&self, number: u64) -> Self {
         match self.clone() {
-            Self::Freeze(scope, duration) => Self::Freeze(scope, duration + Duration::from_nanos(number * 8)),
+            Self::Freeze(scope, by, duration) => Self::Freeze(scope, by, duration + Duration::from_nanos(number * 8)),
             other => other,
         }
     }
@@ -85,9 +91,11 @@ impl Control {
 pub fn any_control() -> impl Strategy<Value = Control> {
     let key = || prop_oneof![3 => Just("a"), 1 => Just("b")].prop_map(Arc::<str>::from);
     let scope = || (0..4_usize).prop_map(|it| Scope::new(["", "a", "a", "b"][it], it == 2));
+    let operator = || prop_oneof![Just("op"), Just("colleague")].prop_map(Arc::<str>::from);
     prop_oneof![
-        1 => (scope(), 1..4_000_u64).prop_map(|(scope, millis)| Control::Freeze(scope, Duration::from_millis(millis))),
-        1 => scope().prop_map(Control::Thaw),
+        1 => (scope(), operator(), 1..4_000_u64)
+            .prop_map(|(scope, by, millis)| Control::Freeze(scope, by, Duration::from_millis(millis))),
+        1 => (scope(), operator()).prop_map(|(scope, by)| Control::Thaw(scope, by)),
         3 => (key(), any_pool_change()).prop_map(|(key, change)| Control::Pool(key, change)),
         2 => (key(), 0..4_usize, any::<bool>())
             .prop_map(|(key, position, skips_overtaken)| Control::Promote { key, position, skips_overtaken }),

@@ -394,7 +394,17 @@ impl ShardHarness {
     fn check_numbered_records(&self) {
         let is_current = |record: &NumberedRecord| match record {
             NumberedRecord::Run(run) => self.shard.runs_of(&run.spec.key).contains(run),
-            NumberedRecord::Freeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
+            NumberedRecord::Freeze(_, record) => {
+                let freezes = self.shard.freezes().map(|it| &it.freeze);
+                let is_longest = record
+                    .others
+                    .iter()
+                    .all(|it| it.unix_end() <= record.longest.unix_end());
+                is_longest
+                    && freezes
+                        .filter(|it| it.scope == record.longest.scope)
+                        .eq(record.freezes())
+            }
             NumberedRecord::Pool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             NumberedRecord::Release(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
             NumberedRecord::Unrun(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
@@ -410,7 +420,8 @@ impl ShardHarness {
             )
         });
         let of_jobs = self.runs().len() + self.shard.skips_below("").count() + self.shard.misses_below("").count();
-        let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
+        let frozen_scopes = BTreeSet::from_iter(self.shard.freezes().map(|it| &it.freeze.scope));
+        let expected = of_jobs + frozen_scopes.len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
     }
 

@@ -17,8 +17,8 @@
 //!
 //! Other commands:
 //! - `force token=` and `cancel ticket=` are commands of an operator, with the reason in `owner=`.
-//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position, and can `skip` the overtaken
-//!   tickets.
+//! - `freeze 5s` and `thaw` have `prefix=`, `exact` and `by=`. `promote 2` names a position, and can `skip` the
+//!   overtaken tickets.
 //! - `pool` has one of `members=a,b`, `capacity=`, `out=`, `back=` and `remove`. A request with `permits=` and without
 //!   `of=` takes a member.
 //! - `forget` has `once=` or `above=`.

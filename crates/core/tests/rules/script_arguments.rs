@@ -56,8 +56,8 @@ pub fn control(command: &str, argument: &str, key: Arc<str>, options: &Arguments
     };
 
     match command {
-        "freeze" => Control::Freeze(scope, duration(argument)),
-        "thaw" => Control::Thaw(scope),
+        "freeze" => Control::Freeze(scope, options.text("by", "op").into(), duration(argument)),
+        "thaw" => Control::Thaw(scope, options.text("by", "op").into()),
         "promote" => Control::Promote {
             key,
             position: argument.parse().unwrap(),

@@ -1,4 +1,5 @@
-//! Goal: a shard knows whether a lock is detached (G7), and whose unlock has ended it (C4), also after a restart.
+//! Goal: an unlock without an outcome records none (G7), and a shard knows whose unlock has ended a lock (C4), also after a
+//! restart.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Released, Renew, Reply, Unlock, UnlockReply};
 use ticketlock_core::options::LockOptions;
 use ticketlock_core::output::{Event, Refused};
-use ticketlock_core::types::{LockSpec, OnDisconnect, RefusedReason, SameOwner, StreamKind, Token};
+use ticketlock_core::types::{LockSpec, OnDisconnect, OutcomeStatus, RefusedReason, SameOwner, StreamKind, Token};
 
 use crate::harness::{ShardHarness, request_id};
 
@@ -81,7 +82,7 @@ fn by_holder(token: Token, id: u8) -> Unlock {
 /// Returns what `ticketlock unlock` sends.
 fn by_command(token: Token, id: u8) -> Unlock {
     let mut unlock = by_token(token);
-    unlock.outcome_if_detached = true;
+    unlock.is_outcome_default = true;
     unlock.unlock_id = Some(request_id(id));
     unlock
 }
@@ -110,6 +111,33 @@ fn check_late(harness: &mut ShardHarness, unlock: Unlock) -> Option<bool> {
     }
 }
 
+/// Releases a lock by its token. Returns true if the shard remembers that for a lease, as a holder at work needs it.
+fn is_unlock_kept(harness: &mut ShardHarness, token: Token) -> bool {
+    check_released(harness, by_command(token, 9), 0);
+    harness.advance(Config::default().request_memory + SECOND, |_, _, _| {});
+    !harness.records.numbered.is_empty()
+}
+
+#[test]
+fn a_default_outcome_is_not_passed_on() {
+    for is_detached in [false, true] {
+        let (mut harness, token) = held();
+        if is_detached {
+            detach(&mut harness, token);
+        }
+        send(&mut harness, request("bob", 2), StreamKind::Session);
+
+        let mut unlock = by_command(token, 9);
+        unlock.outcome.status = OutcomeStatus::Success;
+        let (_, sent) = harness.apply(Command::Unlock(unlock));
+        let previous = sent.into_iter().find_map(|(_, event)| match event {
+            Event::Granted(granted) => Some(granted.previous_outcome),
+            _ => None,
+        });
+        assert_eq!(previous.unwrap().status, OutcomeStatus::Unspecified);
+    }
+}
+
 #[test]
 fn a_holder_is_at_work_until_it_detaches() {
     for (is_detached, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -120,10 +148,7 @@ fn a_holder_is_at_work_until_it_detaches() {
         if restarts {
             harness.restart();
         }
-        assert_eq!(
-            check_released(&mut harness, by_command(token, 9), 0).was_at_work,
-            !is_detached
-        );
+        assert_eq!(is_unlock_kept(&mut harness, token), !is_detached);
     }
 }
 
@@ -133,7 +158,7 @@ fn a_late_retry_does_not_undo_a_detach() {
     detach(&mut harness, token);
     harness.restart();
     take(&mut harness, request("ann", 1));
-    assert!(!check_released(&mut harness, by_command(token, 9), 0).was_at_work);
+    assert!(!is_unlock_kept(&mut harness, token));
 }
 
 #[test]
@@ -144,7 +169,7 @@ fn a_request_that_has_waited_through_a_restart_is_at_work() {
     check_released(&mut harness, by_holder(first, 1), 0);
     let token = take(&mut harness, request("bob", 2));
     harness.restart();
-    assert!(check_released(&mut harness, by_command(token, 9), 0).was_at_work);
+    assert!(is_unlock_kept(&mut harness, token));
 }
 
 #[test]
@@ -155,29 +180,13 @@ fn each_claim_has_its_own_state_and_its_own_unlock() {
         take(&mut harness, request("ann", 2));
         harness.restart();
         check_released(&mut harness, by_holder(token, leaving), 1);
-        assert_eq!(
-            check_released(&mut harness, by_command(token, 9), 0).was_at_work,
-            is_at_work
-        );
+        assert_eq!(is_unlock_kept(&mut harness, token), is_at_work);
 
         for id in [leaving, staying] {
-            assert_eq!(check_late(&mut harness, by_holder(token, id)), Some(id == staying));
+            let is_told = is_at_work && id == staying;
+            assert_eq!(check_late(&mut harness, by_holder(token, id)), Some(is_told));
         }
     }
-}
-
-#[test]
-fn only_the_detach_needs_a_sync() {
-    let mut harness = ShardHarness::new(Config {
-        unsynced_lease_max: Some(TTL),
-        ..Config::default()
-    });
-    let first = take(&mut harness, request("ann", 1));
-    check_released(&mut harness, by_holder(first, 1), 0);
-    let token = take(&mut harness, request("ann", 2));
-    assert!(!harness.needed_sync);
-    detach(&mut harness, token);
-    assert!(harness.needed_sync);
 }
 
 #[test]
@@ -210,7 +219,7 @@ fn a_repeated_unlock_gets_the_same_reply() {
     take(&mut harness, request("bob", 2));
 
     let released = check_released(&mut harness, by_command(token, 9), 0);
-    assert!(released.is_repetition && released.was_at_work);
+    assert!(released.is_repetition);
     check_late(&mut harness, by_command(token, 8));
     assert_eq!(harness.shard.totals().holders, 1);
 }

@@ -16,7 +16,8 @@ pub(super) fn stored_freeze(freeze: &Freeze) -> v1::Freeze {
         is_exact: freeze.scope.is_exact,
         by: freeze.notice.by.to_string(),
         reason: freeze.notice.reason.to_string(),
-        until: Some(timestamp((freeze.unix_time + freeze.duration).as_secs())),
+        until: Some(timestamp(freeze.unix_end().as_secs())),
+        id: freeze.id(),
     }
 }
 

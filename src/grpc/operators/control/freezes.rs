@@ -15,7 +15,7 @@ use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::select_keys;
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::{OperatorApi, manual_end};
-use crate::service::control::{FrozenKeys, IfLonger, Replacement};
+use crate::service::control::{FreezeChoice, FrozenKeys, IfLonger};
 use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{ManualEnd, rfc3339};
 
@@ -35,19 +35,26 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let end = requested_end(fields)?;
-        let replacement = Replacement {
-            of_foreign: !fields.no_replace,
-            if_longer: if_longer(fields)?,
-        };
+        let if_longer = if_longer(fields)?;
+        if fields.no_replace {
+            // Ignoring the field would let a script continue that relies on it to detect another operator's freeze.
+            let problem = "no longer supported, because a freeze never replaces another operator's; remove it \
+                           (--no-replace), and use ListFreezes (`ticketlock freezes`) to check for other freezes";
+            return Err(ApiError::field(ErrorReason::InvalidFreeze, "no_replace", problem));
+        }
 
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
         let operation = self.record(request, "Freeze", &notice, described)?;
-        let frozen = service.freeze(&scope, notice, end.left, replacement).await;
+        let frozen = service.freeze(&scope, notice, end.left, if_longer).await;
         let frozen = operation.finish(frozen, |frozen| match &frozen.replaced {
             Some(replaced) => json!({ "frozen": true, "replaced": describe_freeze(&replaced.freeze) }),
             None if frozen.is_kept => json!({ "frozen": true, "kept": describe_freeze(&frozen.active.freeze) }),
             None => json!({ "frozen": true }),
         })?;
+
+        if fields.shorten {
+            frozen.check_not_outlasted()?;
+        }
 
         // If this read fails, the response is sent anyway, because the operator must learn that the freeze applies.
         let keys = service.frozen_keys(&scope).await.ok();
@@ -56,6 +63,7 @@ impl OperatorApi {
             is_kept: frozen.is_kept,
             scope: self.partitions_of(&scope),
             replaced: frozen.replaced.as_ref().map(responses::freeze),
+            others: frozen.others.iter().take(FEW_MAX).map(responses::freeze).collect(),
             covered: keys.map(|keys| self.covered_keys(request, &scope, &keys)),
         })
     }
@@ -110,10 +118,18 @@ impl OperatorApi {
             needs_reason: false,
         };
         let notice = self.admit(request, &scope, stated)?;
-        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
+        let choice = match &fields.id {
+            Some(id) => FreezeChoice::Id(control_requests::freeze_id(id)?),
+            None => FreezeChoice::OnlyOf(&notice.by),
+        };
+
+        let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "id": fields.id });
         let operation = self.record(request, "Thaw", &notice, described)?;
-        let thawed = service.thaw(&scope).await;
-        let thawed = operation.finish(thawed, |thawed| json!({ "found": !thawed.ended.is_empty() }))?;
+        let thawed = service.thaw(&scope, choice).await;
+        let thawed = operation.finish(thawed, |thawed| match thawed.ended.first() {
+            Some(ended) => json!({ "found": true, "ended": describe_freeze(&ended.freeze) }),
+            None => json!({ "found": false }),
+        })?;
 
         let is_found = !thawed.ended.is_empty();
         let mut queues = Vec::new();
@@ -193,6 +209,6 @@ fn continues_word(prefix: &str, key: &str) -> bool {
 
 /// Describes a freeze for the audit log.
 fn describe_freeze(freeze: &Freeze) -> Value {
-    let until = rfc3339((freeze.unix_time + freeze.duration).as_secs());
-    json!({ "by": *freeze.notice.by, "reason": *freeze.notice.reason, "until": until })
+    let until = rfc3339(freeze.unix_end().as_secs());
+    json!({ "id": freeze.id(), "by": *freeze.notice.by, "reason": *freeze.notice.reason, "until": until })
 }

@@ -145,6 +145,7 @@ fn wire_freeze(number: u64) -> WireFreeze {
         duration: 2,
         unix_time: 3,
         part_of: Some(String::new()),
+        others: Vec::new(),
     }
 }
 
@@ -362,7 +363,6 @@ fn every_field_is_written() {
         request_id: vec![1; 16],
         token: 2,
         unlock_id: vec![3; 16],
-        was_at_work: true,
         was_outcome_required: true,
         kept_for: 4,
     };
@@ -395,7 +395,10 @@ fn every_field_is_written() {
         ..wire_change(None)
     });
     check_round_trip(&WireChange {
-        put_freeze: Some(Box::new(wire_freeze(1))),
+        put_freeze: Some(Box::new(WireFreeze {
+            others: vec![wire_freeze(0)],
+            ..wire_freeze(1)
+        })),
         ..wire_change(None)
     });
     let member = WireMember {

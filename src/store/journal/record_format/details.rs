@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::{Cause, Miss, Winner};
-use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
+use ticketlock_core::control::{
+    Freeze, FreezeRecord, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope,
+};
 use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{NumberedRecord, Revoke, TicketRecord, TokenUnlock};
 use ticketlock_core::types::{TicketId, Token};
@@ -47,7 +49,6 @@ pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<NumberedRecord, Unrea
         request_id,
         token,
         unlock_id,
-        was_at_work,
         kept_for,
         was_outcome_required,
     } = wire;
@@ -58,14 +59,19 @@ pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<NumberedRecord, Unrea
         request_id: request_id_from_wire(&request_id)?,
         token: Token(token),
         unlock_id: request_id_from_wire(&unlock_id)?,
-        was_at_work,
         was_outcome_required,
         kept_for: Duration::from_nanos(kept_for),
     };
     Ok(NumberedRecord::Unlock(Arc::new(unlock)))
 }
 
-pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
+pub(super) fn freezes_from_wire(mut wire: WireFreeze) -> Arc<FreezeRecord> {
+    let others = wire.others.drain(..).map(freeze_from_wire).collect();
+    let longest = freeze_from_wire(wire);
+    Arc::new(FreezeRecord { longest, others })
+}
+
+fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
     let WireFreeze {
         number: _,
         prefix,
@@ -74,6 +80,7 @@ pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
         duration,
         unix_time,
         part_of,
+        others: _,
     } = wire;
 
     let freeze = Freeze {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::cause::{Cause, Winner};
-use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
+use ticketlock_core::control::{
+    Freeze, FreezeRecord, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope,
+};
 use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
     Change, EndReason, HolderState, NumberedRecord, Records, Revoke, TicketEnd, TicketRecord, TokenUnlock,
@@ -150,7 +152,6 @@ fn records() -> Vec<NumberedRecord> {
         request_id: Some(RequestId([1; 16])),
         token: Token(37),
         unlock_id: Some(RequestId([2; 16])),
-        was_at_work: true,
         was_outcome_required: true,
         kept_for: Duration::from_secs(90),
     };
@@ -158,7 +159,7 @@ fn records() -> Vec<NumberedRecord> {
     vec![
         NumberedRecord::Run(run),
         NumberedRecord::Unrun(Arc::new(skip)),
-        NumberedRecord::Freeze(33, freeze()),
+        NumberedRecord::Freeze(33, freezes()),
         NumberedRecord::Pool(34, pool()),
         NumberedRecord::Release(35, Arc::new(release)),
         NumberedRecord::Members(36, Arc::new(members)),
@@ -202,6 +203,18 @@ fn run(number: u64) -> Arc<Run> {
     run.members = vec!["staging".into()];
     run.correction = Some(Arc::new(correction));
     Arc::new(run)
+}
+
+fn freezes() -> Arc<FreezeRecord> {
+    let shorter = Freeze {
+        duration: Duration::from_secs(60),
+        part_of: None,
+        ..Freeze::clone(&freeze())
+    };
+    Arc::new(FreezeRecord {
+        longest: freeze(),
+        others: vec![Arc::new(shorter)],
+    })
 }
 
 fn freeze() -> Arc<Freeze> {

@@ -58,9 +58,7 @@ impl Shard {
         self.sync_unless_safe_to_lose(index, step);
         let released = Released {
             claims: u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX),
-            was_at_work: unlock.outcome_if_detached && self.fail_if_at_work(index, claim_index, &mut unlock.outcome),
-            was_outcome_required: unlock.is_outcome_default
-                && self.fail_if_outcome_required(index, &mut unlock.outcome),
+            was_outcome_required: unlock.is_outcome_default && self.drop_default_outcome(index, &mut unlock.outcome),
             is_repetition: false,
         };
         if unlock.request_id.is_none() {

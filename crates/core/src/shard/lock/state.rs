@@ -249,7 +249,7 @@ pub(crate) struct Claim {
     pub kept_until: Time,
     /// The options of the most recently attached request.
     pub options: LockOptions,
-    /// Whether the client is at work (G7). Persisted only for holders: a recovered waiter's client reports it again
+    /// Whether the client is at work (C4). Persisted only for holders: a recovered waiter's client reports it again
     /// when it attaches, and cannot be granted the lock before then.
     pub holder_state: HolderState,
 }

@@ -1,42 +1,37 @@
 //! A shard's freezes, sorted by scope so that binary searches find those of a key.
 
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::control::{ActiveFreeze, Scope};
+use crate::control::{ActiveFreeze, FreezeRecord, Scope};
 use crate::types::Time;
-
-#[derive(Debug)]
-pub(crate) struct StoredFreeze {
-    /// The freeze's record number.
-    pub number: u64,
-    pub active: ActiveFreeze,
-}
-
-impl StoredFreeze {
-    pub(crate) fn scope(&self) -> &Scope {
-        &self.active.freeze.scope
-    }
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Freezes {
-    /// Invariant: sorted by scope.
-    all: Vec<StoredFreeze>,
+    /// Invariant: sorted by `Freeze::sort_key`.
+    all: Vec<ActiveFreeze>,
+    /// The number of each frozen scope's record.
+    pub record_numbers: BTreeMap<Scope, u64>,
     /// When the next freeze expires.
     pub next_end: Option<Time>,
 }
 
 impl Freezes {
-    /// Indexes recovered freezes, which can be in any order.
-    pub(crate) fn new(mut all: Vec<StoredFreeze>) -> Self {
-        all.sort_by(|one, other| one.scope().cmp(other.scope()));
-        let next_end = all.iter().map(|stored| stored.active.end).min();
-        Self { all, next_end }
-    }
-
     /// Returns all freezes, sorted by scope.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &ActiveFreeze> {
-        self.all.iter().map(|stored| &stored.active)
+        self.all.iter()
+    }
+
+    /// Returns the record that persists the freezes of exactly this scope, or `None` if it has none.
+    pub(crate) fn record_of(&self, scope: &Scope) -> Option<FreezeRecord> {
+        let start = self.all.partition_point(|active| active.freeze.scope < *scope);
+        let freezes = self.all[start..].iter().map(|active| &active.freeze);
+        let mut of_scope = freezes.take_while(|freeze| freeze.scope == *scope).map(Arc::clone);
+        Some(FreezeRecord {
+            longest: of_scope.next()?,
+            others: of_scope.collect(),
+        })
     }
 
     /// Returns true if the key is frozen.
@@ -52,70 +47,67 @@ impl Freezes {
         let mut longest = key.as_bytes();
         core::iter::from_fn(move || {
             loop {
-                let end = candidates.partition_point(|stored| stored.scope().prefix.as_bytes() <= longest);
+                let end = candidates.partition_point(|active| active.freeze.scope.prefix.as_bytes() <= longest);
                 let (last, earlier) = candidates[..end].split_last()?;
                 candidates = earlier;
-                if last.scope().contains(key) {
-                    return Some(&last.active);
+                if last.freeze.scope.contains(key) {
+                    return Some(last);
                 }
 
                 // A match that sorts before this scope is also a prefix of it, so skip to their common prefix.
-                let pairs = key.bytes().zip(last.scope().prefix.bytes());
+                let pairs = key.bytes().zip(last.freeze.scope.prefix.bytes());
                 let common = pairs.take_while(|(one, other)| one == other).count();
                 longest = &key.as_bytes()[..common];
             }
         })
     }
 
-    /// Adds a freeze for a scope that has none.
-    pub(crate) fn insert(&mut self, added: StoredFreeze) {
-        let end = added.active.end;
-        self.next_end = Some(self.next_end.map_or(end, |next_end| next_end.min(end)));
-        let position = self.all.partition_point(|stored| stored.scope() < added.scope());
+    pub(crate) fn insert(&mut self, added: ActiveFreeze) {
+        self.next_end = Some(self.next_end.map_or(added.end, |next_end| next_end.min(added.end)));
+        let position = self
+            .all
+            .partition_point(|active| active.freeze.sort_key() < added.freeze.sort_key());
         self.all.insert(position, added);
     }
 
-    /// Visits the freezes in order, and removes and returns those for which `is_over` returns true. `is_over` must not
-    /// change a freeze's scope or expiry.
-    pub(crate) fn remove_if(&mut self, mut is_over: impl FnMut(&mut ActiveFreeze) -> bool) -> Vec<StoredFreeze> {
-        let removed = Vec::from_iter(self.all.extract_if(.., |stored| is_over(&mut stored.active)));
-        if removed.iter().any(|stored| Some(stored.active.end) == self.next_end) {
+    /// Visits the freezes in order, removes those for which `is_over` returns true, and returns their scopes. `is_over`
+    /// must not change a freeze's value.
+    pub(crate) fn remove_if(&mut self, is_over: impl FnMut(&mut ActiveFreeze) -> bool) -> Vec<Scope> {
+        let removed = Vec::from_iter(self.all.extract_if(.., is_over));
+        if removed.iter().any(|active| Some(active.end) == self.next_end) {
             self.next_end = self.iter().map(|active| active.end).min();
         }
-        removed
+        removed.iter().map(|active| active.freeze.scope.clone()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::sync::Arc;
-
     use super::*;
     use crate::control::Freeze;
 
     const NAMES: [&str; 9] = ["", "a", "a/", "a/b", "a/b/c", "a/c", "a/è", "a/é", "b"];
 
-    fn stored(scope: Scope) -> StoredFreeze {
+    fn active(scope: Scope) -> ActiveFreeze {
         let freeze = Freeze {
             scope,
             ..Freeze::default()
         };
-        let active = ActiveFreeze {
+        ActiveFreeze {
             freeze: Arc::new(freeze),
             end: Time::NEVER,
-        };
-        StoredFreeze { number: 0, active }
+        }
     }
 
     /// Goal: a lookup finds exactly the freezes that contain the key, whichever others sort between them.
     #[test]
     fn a_key_is_found_by_all_its_freezes() {
         for selection in 0..1 << NAMES.len() {
-            for kinds in [&[false][..], &[true], &[true, false]] {
+            for kinds in [&[false][..], &[true], &[true, false], &[false, true, false]] {
                 let mut freezes = Freezes::default();
                 for (index, name) in NAMES.into_iter().enumerate().rev() {
                     for &is_exact in kinds.iter().filter(|_| selection & (1 << index) != 0) {
-                        freezes.insert(stored(Scope::new(name, is_exact)));
+                        freezes.insert(active(Scope::new(name, is_exact)));
                     }
                 }
 

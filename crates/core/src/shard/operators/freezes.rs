@@ -5,13 +5,13 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::time::Duration;
 
 use crate::cause::Cause;
-use crate::control::{ActiveFreeze, FreezeList, Scope};
+use crate::control::{ActiveFreeze, FreezeList, FreezeRecord, Scope};
 use crate::output::Step;
 use crate::record::NumberedRecord;
 use crate::shard::Shard;
-use crate::shard::operators::freeze_index::StoredFreeze;
 use crate::types::Time;
 
 /// Bound: changed scopes that are matched against each contended key. If more scopes change at once, every contended
@@ -48,9 +48,9 @@ impl Shard {
             let mut wanted = wanted.iter().filter(|active| active.end > now).peekable();
             let mut added = Vec::new();
 
-            // Merge the two sorted lists. An existing freeze that is also in `wanted` keeps its record, and all others
-            // are removed. Every shard does this for each change, so an unchanged freeze must be cheap to skip.
-            let mut changed = shard.remove_freezes(step, |present| {
+            // Merge the two sorted lists. An existing freeze that is also in `wanted` stays, and all others are
+            // removed. Every shard does this for each change, so an unchanged freeze must be cheap to skip.
+            let mut changed = shard.freezes.remove_if(|present| {
                 loop {
                     if let Some(same) = wanted.next_if(|active| active.freeze == present.freeze) {
                         // A recovered freeze has its own allocation, which would be compared by value every time.
@@ -59,7 +59,7 @@ impl Shard {
                         }
                         return false;
                     }
-                    match wanted.next_if(|active| active.freeze.scope < present.freeze.scope) {
+                    match wanted.next_if(|active| active.freeze.sort_key() < present.freeze.sort_key()) {
                         Some(new) => added.push(new),
                         None => return true,
                     }
@@ -67,39 +67,50 @@ impl Shard {
             });
 
             for active in added.into_iter().chain(wanted).cloned() {
-                let number = shard.counter.next(step);
-                step.put_record(NumberedRecord::Freeze(number, Arc::clone(&active.freeze)));
                 changed.push(active.freeze.scope.clone());
-                shard.freezes.insert(StoredFreeze { number, active });
+                shard.freezes.insert(active);
             }
 
-            shard.on_freezes_changed(&changed);
+            shard.on_freezes_changed(changed, step);
         });
     }
 
     pub(crate) fn end_due_freezes(&mut self, step: &mut Step) {
         let now = step.now;
         if self.freezes.next_end.is_some_and(|end| end <= now) {
-            let ended = self.remove_freezes(step, |active| active.end <= now);
-            self.on_freezes_changed(&ended);
+            let ended = self.freezes.remove_if(|active| active.end <= now);
+            self.on_freezes_changed(ended, step);
         }
     }
 
-    /// Deletes the freezes for which `is_over` returns true. Returns their scopes, which the caller must pass to
-    /// `on_freezes_changed`.
-    fn remove_freezes(&mut self, step: &mut Step, is_over: impl FnMut(&mut ActiveFreeze) -> bool) -> Vec<Scope> {
-        let mut scopes = Vec::new();
-        for stored in self.freezes.remove_if(is_over) {
-            scopes.push(stored.scope().clone());
-            step.delete_record(stored.number);
+    /// Restores the freezes of a record. `unix_time` is the current wall-clock time.
+    pub(crate) fn recover_freezes(&mut self, number: u64, record: &FreezeRecord, unix_time: Duration) {
+        self.freezes.record_numbers.insert(record.longest.scope.clone(), number);
+        for freeze in record.freezes() {
+            self.freezes
+                .insert(ActiveFreeze::new(Arc::clone(freeze), unix_time, self.now));
         }
-        scopes
     }
 
-    fn on_freezes_changed(&mut self, changed: &[Scope]) {
+    /// Replaces the records of the changed scopes, and rechecks their keys for grants.
+    fn on_freezes_changed(&mut self, mut changed: Vec<Scope>, step: &mut Step) {
         if changed.is_empty() {
             return;
         }
+        changed.sort_unstable();
+        changed.dedup();
+
+        for scope in &changed {
+            if let Some(number) = self.freezes.record_numbers.remove(scope) {
+                step.delete_record(number);
+            }
+            if let Some(record) = self.freezes.record_of(scope) {
+                let number = self.counter.next(step);
+                step.put_record(NumberedRecord::Freeze(number, Arc::new(record)));
+                self.freezes.record_numbers.insert(scope.clone(), number);
+            }
+        }
+
         self.revisit_contended_keys(|name| {
             changed.len() > COMPARED_SCOPES_MAX || changed.iter().any(|scope| scope.contains(name))
         });

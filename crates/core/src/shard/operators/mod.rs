@@ -2,8 +2,8 @@
 //!
 //! A *freeze* lets an operator suspend grants for a key or prefix.
 //!
-//! - **F1** On a frozen key, only promoted tickets are granted. Holders can still renew and reenter, and waiters keep
-//!   their queue positions.
+//! - **F1** A key is frozen while any freeze covers it. On a frozen key, only promoted tickets are granted. Holders can
+//!   still renew and reenter, and waiters keep their queue positions.
 //! - **F2** A freeze expires at a fixed time. A recovery computes the remaining time from the wall clock, capped at the
 //!   freeze's full duration.
 //! - **Q7** An operator can *promote* a waiter, which moves it to the head of the queue and exempts it from freezes.

@@ -10,11 +10,10 @@
 //! - **C3** A request with `detect_deadlock` is rejected if it would create a cycle of owners waiting for each other.
 //!   The cycle can span shards (see [`deadlock`](crate::deadlock)).
 //! - **C4** The shard remembers unlocks that carry no request ID, for two purposes. A retry with the same `unlock_id`
-//!   gets the same reply for `request_memory`. A holder that was at work (G7) learns of the unlock if it reconnects
-//!   within its lease plus `request_memory`.
-//! - **G7** A holder can declare itself *at work* (inside its critical section) until it detaches the lock. During that
-//!   time, an unlock with `outcome_if_detached` records a failure, whether or not the holder is connected. So does an
-//!   unlock of a job with `once` or `sequence` whose outcome the application did not choose.
+//!   gets the same reply for `request_memory`. A holder that was *at work* learns of the unlock if it reconnects within
+//!   its lease plus `request_memory`. A holder that sets `reports_detach` is at work until it detaches the lock.
+//! - **G7** An unlock whose outcome the application did not choose records no outcome. If it ends a job with `once` or
+//!   `sequence`, it records a failure.
 
 mod ended_requests;
 mod late_unlocks;

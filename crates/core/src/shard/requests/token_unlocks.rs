@@ -10,11 +10,11 @@ use crate::command::{LockRequest, Released, Renew, Unlock, UnlockReply};
 use crate::output::{Event, Refused, Step};
 use crate::record::{HolderState, NumberedRecord, TokenUnlock};
 use crate::shard::Shard;
-use crate::shard::lock::state::{Ticket, TicketIndex};
-use crate::types::{OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
+use crate::shard::lock::state::TicketIndex;
+use crate::types::{Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
 
 impl Shard {
-    /// Renews a hold and persists it as detached (G7). A token does not identify a claim, so this detaches all current
+    /// Renews a hold and persists it as detached (C4). A token does not identify a claim, so this detaches all current
     /// claims.
     pub(crate) fn renew_and_detach(&mut self, renew: &Renew, step: &mut Step) -> Option<Duration> {
         let left = self.renew(renew, step)?;
@@ -23,8 +23,6 @@ impl Shard {
             claim.holder_state = HolderState::Detached;
         }
         self.mark_dirty(index);
-        // The client will not resend the detach, so it must survive a power loss (S1).
-        self.sync_step(step);
         Some(left)
     }
 
@@ -40,25 +38,18 @@ impl Shard {
         }
     }
 
-    /// Returns true if the claim's client is still at work, and then turns the unlock's outcome into a failure (G7).
-    pub(crate) fn fail_if_at_work(&self, index: TicketIndex, claim_index: usize, outcome: &mut Outcome) -> bool {
-        let is_at_work = self.tickets[index].is_at_work(claim_index);
-        if is_at_work {
-            fail(
-                outcome,
-                "released by another process while the holder was still running",
-            );
-        }
-        is_at_work
-    }
-
-    /// Returns true if a success would make other requests skip the job, and then turns the outcome, which the
-    /// application did not choose, into a failure (G7).
-    pub(crate) fn fail_if_outcome_required(&self, index: TicketIndex, outcome: &mut Outcome) -> bool {
+    /// Discards an outcome that the application did not choose (G7). Returns true if the hold is a job that needs an
+    /// outcome, which is then recorded as a failure.
+    pub(crate) fn drop_default_outcome(&self, index: TicketIndex, outcome: &mut Outcome) -> bool {
         let job = self.tickets[index].job.as_ref();
         let is_required = job.is_some_and(|job| job.has_conditions());
-        if is_required {
-            fail(outcome, "released without saying whether the job succeeded");
+        match outcome.status {
+            OutcomeStatus::Failure => {}
+            _ if is_required => {
+                outcome.status = OutcomeStatus::Failure;
+                outcome.note = "released without saying whether the job succeeded".into();
+            }
+            _ => outcome.status = OutcomeStatus::Unspecified,
         }
         is_required
     }
@@ -83,7 +74,6 @@ impl Shard {
             request_id: claim.spec.request_id,
             token: ticket.hold().token,
             unlock_id: unlock.unlock_id,
-            was_at_work: released.was_at_work,
             was_outcome_required: released.was_outcome_required,
             kept_for,
         });
@@ -128,7 +118,6 @@ impl Shard {
         {
             return UnlockReply::Released(Released {
                 claims: 0,
-                was_at_work: earlier.was_at_work,
                 was_outcome_required: earlier.was_outcome_required,
                 is_repetition: true,
             });
@@ -162,40 +151,5 @@ impl Shard {
             // A plain stream has no message for an unlock. The stream would just close, and the client would retry.
             StreamKind::Plain => Event::Refused(Refused::new(RefusedReason::NotHeld)),
         })
-    }
-}
-
-/// Replaces an outcome with a failure, unless it already is one.
-fn fail(outcome: &mut Outcome, note: &str) {
-    if outcome.status != OutcomeStatus::Failure {
-        *outcome = Outcome {
-            status: OutcomeStatus::Failure,
-            note: note.into(),
-        };
-    }
-}
-
-impl Ticket {
-    fn is_at_work(&self, claim_index: usize) -> bool {
-        match self.claims[claim_index].holder_state {
-            HolderState::AtWork => true,
-            HolderState::Detached => false,
-            HolderState::Unstated => self.seems_at_work(),
-        }
-    }
-
-    /// Guesses whether the holder is at work if its client does not report that. Generated stubs need not report it,
-    /// and a stored record may lack the state.
-    fn seems_at_work(&self) -> bool {
-        // The CLI sets `pid` unless it runs with `--detach`.
-        let is_running_cli = self.spec.metadata.iter().any(|(name, _)| name == "pid");
-        if self.spec.on_disconnect == OnDisconnect::Lease {
-            // The Rust client keeps its session open after detaching a `LEASE` lock, so a connection alone proves
-            // nothing.
-            self.is_connected() && is_running_cli
-        } else {
-            // A disconnected CLI is just reconnecting, whereas an application may have detached the lock and exited.
-            self.is_connected() || is_running_cli
-        }
     }
 }

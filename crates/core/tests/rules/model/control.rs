@@ -10,8 +10,11 @@ impl Model {
     pub fn control(&mut self, control: &Control) -> Option<&'static str> {
         self.update_members();
         match control {
-            Control::Freeze(scope, duration) => _ = self.freezes.insert(scope.clone(), self.now.after(*duration)),
-            Control::Thaw(scope) => _ = self.freezes.remove(scope),
+            Control::Freeze(scope, by, duration) => {
+                self.freezes
+                    .insert((scope.clone(), by.clone()), self.now.after(*duration));
+            }
+            Control::Thaw(scope, by) => _ = self.freezes.remove(&(scope.clone(), by.clone())),
             Control::Pool(key, change) => {
                 if let Err(refusal) = self.change_pool(key, change) {
                     return Some(refusal);
@@ -62,6 +65,6 @@ impl Model {
     }
 
     pub(super) fn is_frozen(&self, key: &str) -> bool {
-        self.freezes.keys().any(|it| it.contains(key))
+        self.freezes.keys().any(|(scope, _)| scope.contains(key))
     }
 }

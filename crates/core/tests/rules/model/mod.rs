@@ -170,8 +170,8 @@ pub struct Model {
     pub next_number: usize,
     pub successes: Vec<jobs::ModelSuccess>,
     pub skips: Vec<ModelSkip>,
-    /// The end of each freeze.
-    pub freezes: BTreeMap<Scope, Time>,
+    /// The end of each freeze, by its scope and operator.
+    pub freezes: BTreeMap<(Scope, Arc<str>), Time>,
     pub pools: BTreeMap<Arc<str>, pools::ModelPool>,
 }
 

@@ -77,7 +77,7 @@ pub fn session_operation() -> impl Strategy<Value = SessionOperation> {
     let cause = select(&[DetachCause::Closed, DetachCause::Unreachable]);
     let millis = select(&[1, 1, 10, 20, 21, 21, 100, 500, 1_000]);
     let semaphore = any_terms().prop_map(Terms::for_one_permit);
-    let freeze = Control::Freeze(Scope::new("b", false), Duration::from_millis(300));
+    let freeze = Control::Freeze(Scope::new("b", false), "op".into(), Duration::from_millis(300));
     prop_oneof![
         20 => (client(), any_terms()).prop_map(|(client, terms)| SessionOperation::Lock { client, terms, count: 1 }),
         2 => (client(), semaphore, 2..7_usize)
