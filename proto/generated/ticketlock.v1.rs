@@ -4869,7 +4869,7 @@ pub struct KeySummary {
     /// The lock key.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// The holder with the lowest token, if there is one.
+    /// The holder with the lowest token, if there is one. If `is_unusual` is true, manual holds are passed over.
     #[prost(message, optional, tag = "2")]
     pub holder: ::core::option::Option<Holder>,
     /// The total number of holders.
@@ -5184,6 +5184,9 @@ pub struct FrozenKeys {
     /// Requests that are waiting for a frozen key while holding another lock, which therefore stays held.
     #[prost(message, repeated, tag = "6")]
     pub nested_waits: ::prost::alloc::vec::Vec<NestedWait>,
+    /// Frozen keys that will still be granted to a waiter, because it was promoted (see `PromoteRequest`). Ignores manual holds.
+    #[prost(string, repeated, tag = "7")]
+    pub promoted_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A waiting request whose client holds another lock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5302,6 +5305,11 @@ pub struct SetPoolRequest {
     /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
+    /// Makes the call conditional, so that it cannot overwrite a change that you have not seen. If the key's `Pool.version`
+    /// differs, the call fails with POOL_CHANGED and changes nothing. 0 means that the key must have no pool. A retry fails
+    /// that way if an earlier attempt changed the pool. Unset by default: the call is unconditional.
+    #[prost(uint64, optional, tag = "6")]
+    pub expected_version: ::core::option::Option<u64>,
 }
 /// The response to a SetPool call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5329,6 +5337,9 @@ pub struct SetMemberRequest {
     /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
+    /// Makes the call conditional. See `SetPoolRequest.expected_version`.
+    #[prost(uint64, optional, tag = "6")]
+    pub expected_version: ::core::option::Option<u64>,
 }
 /// The response to a SetMember call.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5349,6 +5360,9 @@ pub struct RemovePoolRequest {
     /// The operator's name, up to 256 bytes. The server prefixes it with the access token's identity.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
+    /// Makes the call conditional. See `SetPoolRequest.expected_version`.
+    #[prost(uint64, optional, tag = "4")]
+    pub expected_version: ::core::option::Option<u64>,
 }
 /// The response to a RemovePool call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5455,6 +5469,10 @@ pub struct Pool {
     /// none.
     #[prost(message, optional, tag = "16")]
     pub whole_holder: ::core::option::Option<Holder>,
+    /// Identifies this state of the pool's definition, for `SetPoolRequest.expected_version`. It changes when members are added,
+    /// removed, taken out, put back or given another slot, and when the key moves to another partition. Never 0.
+    #[prost(uint64, tag = "17")]
+    pub version: u64,
 }
 /// One member of a pool.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5701,13 +5719,14 @@ pub struct BrowseLocksResponse {
     /// False if the server has more than about 100,000 keys, and `total` and the folders only count some of them.
     #[prost(bool, tag = "5")]
     pub are_counts_exact: bool,
-    /// Up to 20 keys that contain `search` and have job runs, shortest first. Set only on the first page of a search.
+    /// Up to 20 jobs (see `ListJobsResponse.jobs`) whose keys contain `search`, shortest first. Set only on the first page of a
+    /// search.
     #[prost(message, repeated, tag = "6")]
     pub jobs: ::prost::alloc::vec::Vec<JobRuns>,
     /// Up to 20 keys of pools that contain `search`, shortest first. Set only on the first page of a search.
     #[prost(string, repeated, tag = "7")]
     pub pools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of matching keys with job runs, including those omitted from `jobs`.
+    /// The number of matching jobs, including those omitted from `jobs`.
     #[prost(uint32, tag = "8")]
     pub jobs_total: u32,
     /// The number of matching pools, including those omitted from `pools`.
@@ -5762,18 +5781,27 @@ pub struct ListJobsRequest {
     /// Omits keys that the caller may not inspect. See `GetOverviewRequest.only_permitted`. Default false.
     #[prost(bool, tag = "3")]
     pub only_permitted: bool,
+    /// A substring to find in the key. Case and Unicode normalization are ignored. Empty matches all keys.
+    #[prost(string, tag = "4")]
+    pub search: ::prost::alloc::string::String,
 }
 /// A page of jobs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListJobsResponse {
-    /// A page of up to 50 jobs, sorted into three groups, each newest first:
+    /// Up to 50 jobs. A key is a job if it has a recorded run, skip or miss, is in `current`, or is in the server's
+    /// `monitored-jobs` setting. Across all pages, each job is listed once, in the first group that applies to it:
     ///
-    /// 1. Jobs whose latest run failed or was stopped deliberately, for example by SIGTERM.
-    /// 2. Jobs with a failure in an earlier run.
-    /// 3. All other jobs.
+    /// 1. Overdue jobs, ordered by their missed deadline.
+    /// 2. Jobs that have been running for much longer than usual (`KeySummary.is_unusual`).
+    /// 3. Jobs whose latest run failed or lost its lock.
+    /// 4. Jobs that are not running, and have had a request end without the lock since their latest run.
+    /// 5. Jobs that were skipped since their latest run because a higher sequence had succeeded.
+    /// 6. Jobs whose latest run was stopped deliberately, for example by SIGTERM, except under `permanent-prefixes`.
+    /// 7. Running or waiting jobs, oldest first.
+    /// 8. Jobs with a failure in an earlier run.
+    /// 9. All other jobs.
     ///
-    /// Deliberate stops are normal for long-lived locks such as leader election, so the order ignores them for keys under the
-    /// server's `permanent-prefixes` setting.
+    /// Unless stated otherwise, a group is ordered by its jobs' latest run, skip or miss, newest first.
     #[prost(message, repeated, tag = "1")]
     pub jobs: ::prost::alloc::vec::Vec<JobRuns>,
     /// The total number of jobs across all pages.
@@ -5782,7 +5810,7 @@ pub struct ListJobsResponse {
     /// The keyspace partition that this response covers. Unset if the store is not partitioned.
     #[prost(message, optional, tag = "3")]
     pub scope: ::core::option::Option<PartitionScope>,
-    /// Up to 50 running or waiting jobs, oldest first. Set only on the first page. They may also appear in `jobs`.
+    /// Up to 50 running or waiting jobs, oldest first. Set only on the first page.
     ///
     /// A job with no recorded runs yet is included only if the key's first holder or waiter has a `command` entry in its
     /// metadata. A busy server may omit such a job, because it checks only its oldest few thousand requests.
@@ -5796,6 +5824,9 @@ pub struct ListJobsResponse {
     /// deadline. Includes jobs that never ran. Set only on the first page. They can also be in the other lists.
     #[prost(message, repeated, tag = "6")]
     pub overdue: ::prost::alloc::vec::Vec<JobRuns>,
+    /// The number of jobs with a problem across all pages: those in groups 1 to 6 of `jobs`.
+    #[prost(uint32, tag = "7")]
+    pub problems_total: u32,
 }
 /// The recent job runs of one key. `runs` can be empty, for example while the key's first job is still running.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5806,7 +5837,7 @@ pub struct JobRuns {
     /// The lock key.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
-    /// The key's current state. Set only in `ListJobsResponse`, and only if the key has holders or waiters.
+    /// The key's current state. Set only if the key has holders or waiters.
     #[prost(message, optional, tag = "3")]
     pub now: ::core::option::Option<KeySummary>,
     /// The latest 10 job requests that never ran, newest first: for example, duplicates or those that timed out in the queue.
@@ -7958,7 +7989,7 @@ pub mod console_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ConsoleService", "BrowseLocks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the keys that have recorded job runs. Requires the `inspect` permission.
+        /// Lists jobs with their latest runs, those with a problem first. Requires the `inspect` permission.
         pub async fn list_jobs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListJobsRequest>,
@@ -8016,7 +8047,7 @@ pub mod console_service_server {
             tonic::Response<super::BrowseLocksResponse>,
             tonic::Status,
         >;
-        /// Lists the keys that have recorded job runs. Requires the `inspect` permission.
+        /// Lists jobs with their latest runs, those with a problem first. Requires the `inspect` permission.
         async fn list_jobs(
             &self,
             request: tonic::Request<super::ListJobsRequest>,

@@ -173,6 +173,7 @@ impl Client {
             capacity,
             reason: reason.to_owned(),
             by: by.to_owned(),
+            expected_version: None,
         };
         let answer: v1::SetPoolResponse = self.operate(SET_POOL, key, request).await?;
         Ok(convert::control::pool(answer.pool.unwrap_or_default()))
@@ -200,6 +201,7 @@ impl Client {
             is_out: Some(is_out),
             reason: reason.to_owned(),
             by: by.to_owned(),
+            expected_version: None,
         };
         let answer: v1::SetMemberResponse = self.operate(SET_MEMBER, key, request).await?;
         Ok(answer.member.map(convert::control::pool_member))
@@ -214,6 +216,7 @@ impl Client {
             key: key.to_owned(),
             reason: reason.to_owned(),
             by: by.to_owned(),
+            expected_version: None,
         };
         let answer: v1::RemovePoolResponse = self.operate(REMOVE_POOL, key, request).await?;
         Ok(answer.removed)

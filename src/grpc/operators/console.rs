@@ -177,6 +177,7 @@ impl OperatorApi {
             current: Vec::new(),
             without_runs: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
+            problems_total: 0,
             scope: scope::of_prefixes(service, &selected),
         };
 

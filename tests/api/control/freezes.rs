@@ -246,6 +246,7 @@ async fn a_freeze_names_the_keys_that_it_covers() {
         permanent_prefixes: Vec::new(),
         held_keys: vec!["deploy/web".into()],
         nested_waits: vec![nested],
+        promoted_keys: Vec::new(),
     };
     assert_eq!(covered_by(freeze("deploy/web")).await, expected);
     assert_eq!(

@@ -137,6 +137,7 @@ async fn a_pool_is_free_if_a_request_would_be_granted() {
             is_out: Some(true),
             reason: "broken".into(),
             by: "eve".into(),
+            expected_version: None,
         };
         control.set_member(take_out).await.expect("taken out");
     }
