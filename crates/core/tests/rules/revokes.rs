@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, ForceReply};
+use ticketlock_core::output::Event;
 use ticketlock_core::types::{LockSpec, StreamKind};
 
 use crate::harness::{ShardHarness, request};
@@ -33,6 +34,21 @@ fn the_earliest_deadline_survives_restarts() {
         harness.wall_clock = wall_clock;
         harness.restart();
         assert_eq!(seconds_left(&harness), [left]);
+    }
+}
+
+#[test]
+fn the_holder_is_told_the_deadline_that_applies() {
+    let mut harness = ShardHarness::new(Config::default());
+    lock(&mut harness, "k", "ann");
+    let token = harness.grants[0].token;
+    for (within, told) in [(20, 20), (10, 10), (15, 10)] {
+        harness.request_revoke("k", token, within * SECOND);
+        let event = harness.sent.last();
+        assert!(
+            matches!(event, Some(Event::RevokeRequested { left, .. }) if *left == told * SECOND),
+            "{event:?}"
+        );
     }
 }
 

@@ -10,9 +10,9 @@ use crate::shard::lock::state::TicketIndex;
 use crate::types::{StreamId, Time, Token};
 
 impl Shard {
-    /// Asks a holder to release its lock, and records the deadline unless the hold already has an earlier one. At the
-    /// deadline, the caller must end the hold with [`Shard::enforce_revoke`]. The step is appended as in
-    /// [`Shard::apply`].
+    /// Asks a holder to release its lock, and records the deadline. If the hold already has an earlier one, repeats
+    /// that request instead. At the deadline, the caller must end the hold with [`Shard::enforce_revoke`]. The step is
+    /// appended as in [`Shard::apply`].
     pub fn request_revoke(&mut self, key: &str, revoke: Revoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
             let hold = shard.find_hold(key, revoke.token);
@@ -20,13 +20,10 @@ impl Shard {
                 return shard.ended_force_reply(revoke.token);
             };
 
-            let request = Event::RevokeRequested {
-                left: revoke.within,
-                by: revoke.by.clone(),
-                message: revoke.message.clone(),
-            };
-            shard.push_to_claims(index, || request.clone(), step);
             shard.add_revoke(index, now.after(revoke.within), revoke);
+            if let Some(request) = shard.revoke_request(index, now) {
+                shard.push_to_claims(index, || request.clone(), step);
+            }
             shard.mark_dirty(index);
             let owner = shard.tickets[index].spec.owner.clone();
             ForceReply::Requested { owner }
@@ -60,15 +57,19 @@ impl Shard {
 
     /// Sends a holder's pending revoke request to its new stream, because the client may have missed it (T9).
     pub(crate) fn repeat_revoke_request(&self, index: TicketIndex, stream: StreamId, step: &mut Step) {
-        let ticket = &self.tickets[index];
-        if let Some(PendingRevoke { revoke, deadline, .. }) = self.pending_revoke(ticket.hold().token) {
-            let request = Event::RevokeRequested {
-                left: deadline.since(step.now),
-                by: revoke.by.clone(),
-                message: revoke.message.clone(),
-            };
-            Self::push_event(step, stream, ticket.id, request);
+        if let Some(request) = self.revoke_request(index, step.now) {
+            Self::push_event(step, stream, self.tickets[index].id, request);
         }
+    }
+
+    /// Returns the event that tells a holder about its pending revoke, if it has one.
+    fn revoke_request(&self, index: TicketIndex, now: Time) -> Option<Event> {
+        let PendingRevoke { revoke, deadline, .. } = self.pending_revoke(self.tickets[index].hold().token)?;
+        Some(Event::RevokeRequested {
+            left: deadline.since(now),
+            by: revoke.by.clone(),
+            message: revoke.message.clone(),
+        })
     }
 
     /// Restores a recovered holder's revoke. The time left until its deadline is computed from the wall clock.
