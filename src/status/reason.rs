@@ -93,6 +93,7 @@ reasons! {
     InvalidJob, "INVALID_JOB", InvalidArgument, "`once` or `sequence` is out of range, or conflicts with another option.";
     InvalidPool, "INVALID_POOL", InvalidArgument, "The pool definition is invalid or too large.";
     PoolInUse, "POOL_IN_USE", FailedPrecondition, "The pool has holders or waiters, so it cannot be removed or converted.";
+    PoolChanged, "POOL_CHANGED", FailedPrecondition, "The pool does not have the version that the request expected.";
     TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, "The server has too many freezes, pools, pool members or stored invitations.";
     TooManyJobIds, "TOO_MANY_JOB_IDS", ResourceExhausted, "The server has no room for another `once` ID.";
     InvalidFreeze, "INVALID_FREEZE", InvalidArgument, "The freeze ID is malformed, or the obsolete `no_replace` field is set.";

@@ -30,6 +30,7 @@ const TESTS: &str = concat!(
     include_str!("chains.rs"),
     include_str!("control.rs"),
     include_str!("control/freezes.rs"),
+    include_str!("control/pools.rs"),
     include_str!("errors.rs"),
     include_str!("headers.rs"),
     include_str!("invalid.rs"),

@@ -143,6 +143,8 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolView {
     pub pool: Arc<Pool>,
+    /// See [`Shard::pool_version`](crate::Shard::pool_version).
+    pub version: u64,
     /// The number of members that are neither in use nor out of service.
     pub free: usize,
     /// The number of members, including removed members that are still in use.

@@ -98,11 +98,13 @@ impl Service {
         one == other || (self.config().access.is_some() && (adds_identity(one, other) || adds_identity(other, one)))
     }
 
-    /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects.
+    /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects. Fails if
+    /// `expected_version` is set and the pool has another version.
     pub(crate) async fn change_pool(
         &self,
         key: &Arc<str>,
         change: PoolChange,
+        expected_version: Option<u64>,
         is_wanted: impl Fn(usize, &Member) -> bool,
     ) -> Result<Option<PoolView>, ApiError> {
         let work = async {
@@ -112,10 +114,11 @@ impl Service {
                 _ => {}
             }
             let changed = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
-                rules.change_pool(key, change, now, steps)?;
+                check_pool_version(expected_version, rules.pool_version(key))?;
+                rules.change_pool(key, change, now, steps).map_err(ApiError::Pool)?;
                 Ok(rules.pool_view(key, is_wanted, POOL_WAITERS, now))
             });
-            changed.await?.map_err(ApiError::Pool)
+            changed.await?
         };
         self.change_definitions(&Scope::new(Arc::clone(key), true), work).await
     }
@@ -201,4 +204,15 @@ impl Service {
         self.pace_reads(keys.len() / 16).await;
         Ok(keys)
     }
+}
+
+/// Fails unless a pool has the version that a conditional change expects. A key without a pool has version 0.
+fn check_pool_version(expected: Option<u64>, present: u64) -> Result<(), ApiError> {
+    let message = match expected {
+        None => return Ok(()),
+        Some(version) if version == present => return Ok(()),
+        Some(0) => "the key already has a pool, which was left as it is; edit that pool instead",
+        Some(_) => "the pool has changed since you read it, and was left as it is; review it and try again",
+    };
+    Err(ApiError::new(ErrorReason::PoolChanged, message))
 }

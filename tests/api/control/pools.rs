@@ -148,6 +148,54 @@ async fn a_pool_is_free_if_a_request_would_be_granted() {
     check_availability(&site, "out", Availability::TooFewMembers).await;
 }
 
+/// Goal: a conditional change applies only to the version of the pool that the caller has seen, even after a restart.
+#[tokio::test]
+async fn a_conditional_change_overwrites_nothing() {
+    let site = Site::start("");
+    let set = |members, version| v1::SetPoolRequest {
+        expected_version: Some(version),
+        ..pool("gpu", members)
+    };
+    let take_out = |version| v1::SetMemberRequest {
+        key: "gpu".into(),
+        member: pool("gpu", 1).members.remove(0),
+        is_out: Some(true),
+        reason: "broken".into(),
+        expected_version: Some(version),
+        ..Default::default()
+    };
+    let remove = |version| v1::RemovePoolRequest {
+        key: "gpu".into(),
+        expected_version: Some(version),
+        ..Default::default()
+    };
+
+    let created = site.control().await.set_pool(set(2, 0)).await.expect("created");
+    let seen = created.into_inner().pool.expect("a pool").version;
+    let site = site.restart();
+    let mut control = site.control().await;
+    assert_eq!(reason_of(control.set_pool(set(3, 0)).await), "POOL_CHANGED");
+    control.set_member(take_out(seen)).await.expect("taken out");
+
+    assert_eq!(reason_of(control.set_pool(set(3, seen)).await), "POOL_CHANGED");
+    assert_eq!(reason_of(control.set_member(take_out(seen)).await), "POOL_CHANGED");
+    assert_eq!(reason_of(control.remove_pool(remove(seen)).await), "POOL_CHANGED");
+
+    let read = v1::GetPoolRequest {
+        key: "gpu".into(),
+        offset: 0,
+    };
+    let present = control
+        .get_pool(read)
+        .await
+        .expect("read")
+        .into_inner()
+        .pool
+        .expect("a pool");
+    assert_eq!((present.capacity, present.out_total), (2, 1));
+    control.remove_pool(remove(present.version)).await.expect("removed");
+}
+
 /// Goal: after one team has used all members of the server, another one can still define the largest pool, also over HTTP.
 #[tokio::test]
 async fn an_identity_with_few_pools_can_always_add_one() {

@@ -156,7 +156,7 @@ pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
         key: pool.key.to_string(),
         capacity: count(pool.present_members().count()),
         is_numbered: pool.is_numbered,
-        version: 0,
+        version: view.version,
         free_total: count(view.free),
         out_total: count(pool.members.iter().filter(|member| member.out.is_some()).count()),
         holders_total: view.key.holders_total,

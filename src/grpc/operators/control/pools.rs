@@ -42,7 +42,9 @@ impl OperatorApi {
         let changed = self
             .admin
             .service
-            .change_pool(&scope.prefix, change, |index, _| index < FEW_MAX);
+            .change_pool(&scope.prefix, change, fields.expected_version, |index, _| {
+                index < FEW_MAX
+            });
         let pool = operation.finish(changed.await, |_| json!({ "set": true }))?;
 
         Ok(v1::SetPoolResponse {
@@ -80,7 +82,9 @@ impl OperatorApi {
         let changed = self
             .admin
             .service
-            .change_pool(&scope.prefix, change, |_, member| member.name == name);
+            .change_pool(&scope.prefix, change, fields.expected_version, |_, member| {
+                member.name == name
+            });
         let pool = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
 
         let member = pool.flatten().and_then(|mut pool| pool.members.pop());
@@ -103,10 +107,10 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let operation = self.record(request, "RemovePool", &notice, json!({ "key": fields.key }))?;
-        let changed = self
-            .admin
-            .service
-            .change_pool(&scope.prefix, PoolChange::Remove, |_, _| false);
+        let changed =
+            self.admin
+                .service
+                .change_pool(&scope.prefix, PoolChange::Remove, fields.expected_version, |_, _| false);
         let removed = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
         Ok(v1::RemovePoolResponse {
             removed: removed.is_some(),

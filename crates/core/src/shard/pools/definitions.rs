@@ -23,6 +23,12 @@ impl Shard {
         self.pool_state(key).map(|state| &state.pool)
     }
 
+    /// Returns the number of the pool's record, which changes whenever the pool does, or 0 if the key has no pool.
+    #[must_use]
+    pub fn pool_version(&self, key: &str) -> u64 {
+        self.pool_state(key).map_or(0, |state| state.number)
+    }
+
     #[inline]
     pub(crate) fn pool_state(&self, key: &str) -> Option<&PoolState> {
         self.pools.get(key)

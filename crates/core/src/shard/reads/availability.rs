@@ -110,6 +110,7 @@ impl Shard {
         Some(PoolView {
             available: usize::try_from(available).unwrap_or(usize::MAX),
             pool: Arc::clone(&state.pool),
+            version: state.number,
             free: state.free.len(),
             members_total: listed.count(),
             members,
