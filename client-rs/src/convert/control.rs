@@ -30,6 +30,7 @@ fn frozen_keys(wire: v1::FrozenKeys) -> FrozenKeys {
         longer_keys: wire.longer_keys,
         permanent_prefixes: wire.permanent_prefixes,
         held_keys: wire.held_keys,
+        promoted_keys: wire.promoted_keys,
         nested_waits: nested_waits.collect(),
     }
 }

@@ -49,6 +49,8 @@ pub struct FrozenKeys {
     pub held_keys: Vec<String>,
     /// Requests that are waiting for a frozen key while holding another lock, which therefore stays held.
     pub nested_waits: Vec<NestedWait>,
+    /// Frozen keys that will still be granted to a waiter, because an operator has promoted it.
+    pub promoted_keys: Vec<String>,
 }
 
 /// A request that is waiting for one key while its caller holds another.

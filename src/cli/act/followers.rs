@@ -15,6 +15,9 @@ pub fn lines(queue: &LockInfo, promoted: Option<u64>) -> String {
         let mut words = vec![format!("{} (ticket {})", waiter.owner, waiter.ticket)];
         words.extend(version_pairs(waiter.once.as_deref(), waiter.sequence, &waiter.metadata));
         text += &format!("\n  {}", printable(&words.join(" ")));
+        if queue.promotions.iter().any(|other| other.ticket == waiter.ticket) {
+            text += "; it was promoted, so no freeze blocks it";
+        }
     }
 
     let unlisted = queue.waiters_total.saturating_sub(waiters.len() as u64);

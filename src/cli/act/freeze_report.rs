@@ -17,6 +17,7 @@ pub fn merge(mut all: Frozen, other: Frozen) -> Frozen {
         all.is_total_exact &= other.is_total_exact;
         all.longer_keys.extend(other.longer_keys);
         all.held_keys.extend(other.held_keys);
+        all.promoted_keys.extend(other.promoted_keys);
         all.nested_waits.extend(other.nested_waits);
         all.permanent_prefixes.extend(other.permanent_prefixes);
         all.permanent_prefixes.sort_unstable();
@@ -98,6 +99,13 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
             listed(&covered.permanent_prefixes)
         ));
     }
+    if !covered.promoted_keys.is_empty() {
+        notes.push(format!(
+            "warning: promoted requests bypass the freeze, and will still get the lock for {}; to stop one, use \
+             `ticketlock cancel`",
+            listed(&covered.promoted_keys)
+        ));
+    }
     if !covered.held_keys.is_empty() {
         notes.push(format!(
             "still held: {}. If a holder requests another frozen key, it keeps its lock while it waits; `ticketlock \
@@ -164,6 +172,7 @@ fn covered_json(covered: &FrozenKeys) -> Value {
         "longer_keys": covered.longer_keys,
         "permanent_prefixes": covered.permanent_prefixes,
         "held_keys": covered.held_keys,
+        "promoted_keys": covered.promoted_keys,
         "nested_waits": Vec::from_iter(covered.nested_waits.iter().map(nested_wait_json)),
     })
 }

@@ -24,6 +24,8 @@ pub(crate) struct FrozenKeys {
     /// True if there were too many keys to read them all.
     pub is_partial: bool,
     pub held: BTreeSet<Arc<str>>,
+    /// The keys with a waiting client that the freeze does not block, because it was promoted.
+    pub promoted: BTreeSet<Arc<str>>,
     pub nested_waits: Vec<NestedWait>,
 }
 
@@ -43,6 +45,7 @@ impl Service {
             all.known.extend(of_shard.known);
             all.is_partial |= of_shard.is_partial;
             all.held.extend(of_shard.held);
+            all.promoted.extend(of_shard.promoted);
             all.nested_waits.extend(of_shard.nested_waits);
         }
         all.known.retain(|key| self.owns_key(key));
@@ -70,6 +73,9 @@ fn find_keys(rules: &Shard, scope: &Scope) -> FrozenKeys {
             found.held.insert(Arc::clone(key.name()));
         }
         for waiter in key.waiting_tickets().take(WAITERS_MAX) {
+            if waiter.is_promoted() && !waiter.spec().is_manual {
+                found.promoted.insert(Arc::clone(key.name()));
+            }
             if let Some(held_key) = waiter.enclosing().and_then(|enclosing| enclosing.keys.last())
                 && !waiter.is_promoted()
             {

@@ -83,6 +83,7 @@ impl OperatorApi {
         };
         covered.longer_keys = names(&mut keys.known.iter().filter(|key| continues_word(&scope.prefix, key)));
         covered.held_keys = names(&mut keys.held.iter());
+        covered.promoted_keys = names(&mut keys.promoted.iter());
 
         for prefix in self.admin.service.config().permanent_prefixes.current().iter() {
             if scope.overlaps(&Scope::new(prefix.as_str(), false)) && covered.permanent_prefixes.len() < FEW_MAX {
