@@ -133,7 +133,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout();
 
     if args.output == Format::Json {
-        let revokes: Option<Vec<Value>> = revokes.map(|revokes| revokes.iter().map(revoke_json).collect());
+        let revokes = revokes.as_deref().map(revokes_json);
         print_json(&with_field(detailed_info_json(&info), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -294,8 +294,11 @@ pub(super) fn describe_last_contact(holder: &Holder) -> String {
     }
 }
 
-fn revoke_json(revoke: &PendingRevoke) -> Value {
-    json!({ "fencing_token": revoke.fencing_token, "by": revoke.by, "left_ms": ms(revoke.left) })
+pub(super) fn revokes_json(revokes: &[PendingRevoke]) -> Value {
+    let objects = revokes
+        .iter()
+        .map(|revoke| json!({ "fencing_token": revoke.fencing_token, "by": revoke.by, "left_ms": ms(revoke.left) }));
+    objects.collect()
 }
 
 /// Returns the pending `ticketlock revoke` deadlines of the key's holders, or `None` if reading them fails.

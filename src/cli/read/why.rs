@@ -3,17 +3,20 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use futures_util::future::join_all;
 use serde_json::json;
 use ticketlock_client::{Availability, Explanation, LockInfo, Mode, WaitStep};
 
-use super::state::{describe_last_contact, describe_revoke, describe_unacknowledged, pending_revokes, recorded_runs};
+use super::state::{
+    describe_last_contact, describe_revoke, describe_unacknowledged, pending_revokes, recorded_runs, revokes_json,
+};
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::output::jobs::{StalledJob, describe_record};
 use crate::cli::output::json::detailed_info_json;
 use crate::cli::output::{
     Format, counted, describe_freeze, describe_holders, describe_obstacle, names_and_more, print_json, print_message,
-    printable, short_duration, shown_key,
+    printable, short_duration, shown_key, with_field,
 };
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
@@ -26,10 +29,17 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         ));
     }
 
+    let reads = explanation
+        .steps
+        .iter()
+        .map(|step| pending_revokes(&client, &step.lock));
+    let revokes = join_all(reads).await;
+
     if args.output == Format::Json {
         let mut steps = Vec::new();
-        for step in &explanation.steps {
-            let lock = detailed_info_json(&step.lock);
+        for (step, revokes) in explanation.steps.iter().zip(&revokes) {
+            let revokes = revokes.as_deref().map(revokes_json);
+            let lock = with_field(detailed_info_json(&step.lock), "revokes", revokes);
             steps.push(json!({
                 "lock": lock,
                 "owner": step.owner,
@@ -45,10 +55,6 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     }
 
     let runs = recorded_runs(&client, &args.key).await;
-    let revokes = match explanation.steps.first() {
-        Some(first) => pending_revokes(&client, &first.lock).await.unwrap_or_default(),
-        None => Vec::new(),
-    };
     let mut stdout = std::io::stdout().lock();
     for step in &explanation.steps {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
@@ -60,10 +66,13 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     for job in StalledJob::find_all(&explanation) {
         writeln!(stdout, "{}", job.describe())?;
     }
-    if let Some(first) = explanation.steps.first() {
-        for revoke in &revokes {
-            writeln!(stdout, "{}", describe_revoke(&first.lock, revoke))?;
+    for (step, revokes) in explanation.steps.iter().zip(&revokes) {
+        for revoke in revokes.iter().flatten() {
+            let key = shown_key(&step.lock.key);
+            writeln!(stdout, "{key}: {}", describe_revoke(&step.lock, revoke))?;
         }
+    }
+    if let Some(first) = explanation.steps.first() {
         for line in describe_record(&args.key, first.lock.jobs.as_deref(), &runs) {
             writeln!(stdout, "{line}")?;
         }
@@ -123,9 +132,12 @@ fn describe(step: &WaitStep) -> String {
 /// Names the holders of a key, and other obstacles except for a freeze.
 fn describe_state(lock: &LockInfo) -> String {
     let obstacle = describe_obstacle(lock.availability);
+    let delay = lock.lock_delay_left.map(short_duration);
     let Some(holder) = lock.holders.first() else {
+        if let Some(left) = delay {
+            return format!("blocked by the previous holder's lock delay or minimum hold time for another {left}");
+        }
         let state = match obstacle {
-            _ if lock.lock_delay_left.is_some() => "blocked by the previous holder's lock delay or minimum hold time",
             _ if lock.freeze.is_some() => "not held",
             Some(obstacle) => obstacle,
             None if lock.waiters_total == 0 => "free",
@@ -149,6 +161,9 @@ fn describe_state(lock: &LockInfo) -> String {
     let unacknowledged_total = lock.holders.iter().filter(|it| it.withdrawn_in.is_some()).count();
     if unacknowledged_total > 1 {
         text += &format!("; {unacknowledged_total} grants are unacknowledged in total");
+    }
+    if let Some(left) = delay {
+        text += &format!("; an earlier holder's lock delay or minimum hold time lasts for another {left}");
     }
     if let (Availability::TooFewMembers | Availability::Paused, Some(obstacle)) = (lock.availability, obstacle) {
         text += &format!("; {obstacle}");
