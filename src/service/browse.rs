@@ -1,8 +1,9 @@
 //! Key browsing for the web UI: sorts, searches and counts the keys under a prefix, keeping only the requested rows. A
 //! *folder* is a row that groups the keys with the same next `/`-separated segment.
 
-mod jobs;
+mod job_list;
 mod search;
+mod skips;
 
 use std::collections::VecDeque;
 
@@ -10,6 +11,7 @@ use ticketlock_core::Shard;
 use ticketlock_core::shard::reads::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
+pub(crate) use self::job_list::{JobState, ListedJob};
 pub(crate) use self::search::Search;
 use super::Service;
 use super::prefix_set::PrefixSet;

@@ -1,15 +1,11 @@
-//! Summaries of recorded runs: the web UI's job list, overdue jobs, and timestamps for the metrics.
+//! Summaries of recorded runs: unfinished and overdue jobs, and timestamps for the metrics.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use ticketlock_core::Shard;
 use ticketlock_core::job::{MonitoredJob, Run};
-use ticketlock_core::types::Token;
 
 use super::Service;
-
-use super::history::{History, Recorded};
 use super::prefix_set::PrefixSet;
 use crate::config::ServerConfig;
 use crate::status::ApiError;
@@ -53,103 +49,31 @@ impl Service {
         *self.shards.context.last_stop.lock()
     }
 
-    /// Returns the histories of the first `limit` keys with recorded runs, and the total number of such keys. Each
-    /// history has up to `runs_max` runs, newest first.
-    ///
-    /// Keys whose latest run failed or was stopped come first, followed by keys with an earlier failure, and then the
-    /// rest. Within each group, the key with the most recent run comes first.
-    pub(crate) async fn jobs(
+    /// Returns the latest run of each job if it failed or was stopped at or after the Unix time `since`: up to `limit`
+    /// runs, newest first. Omits keys under `permanent-prefixes`.
+    pub(crate) async fn unfinished_runs(
         &self,
         prefixes: &PrefixSet,
+        since: u64,
         limit: usize,
-        runs_max: usize,
-    ) -> Result<(Vec<History>, usize), ApiError> {
-        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefixes, limit, runs_max));
-        let mut jobs = Vec::new();
-        let mut total = 0;
-        for of_shard in found.await? {
-            jobs.extend(of_shard.first);
-            total += of_shard.total;
-        }
-        self.pace_reads(total / 8).await;
-
-        jobs.sort_by_key(|job| job.rank);
-        let histories = jobs.iter().take(limit).map(|job| History {
-            events: job
-                .latest_runs
-                .iter()
-                .cloned()
-                .map(|run| Recorded::Run(run).into())
-                .collect(),
-            ..History::default()
-        });
-        Ok((histories.collect(), total))
-    }
-
-    /// Returns one shard's share of the result of [`jobs`](Self::jobs).
-    fn find_jobs(&self, rules: &Shard, prefixes: &PrefixSet, limit: usize, runs_max: usize) -> FoundJobs {
-        let keys = self.own_runs(prefixes.runs_in(rules));
-        let mut ranked: Vec<_> = keys
-            .map(|runs| (JobRank::of(runs, runs_max, self.config()), runs))
-            .collect();
-        let total = ranked.len();
-        ranked.sort_unstable_by_key(|(rank, _)| *rank);
-        let first = ranked.into_iter().take(limit).map(|(rank, runs)| RankedJob {
-            rank,
-            latest_runs: runs.iter().rev().take(runs_max).cloned().collect(),
-        });
-        FoundJobs {
-            first: first.collect(),
-            total,
-        }
-    }
-}
-
-/// The keys with recorded runs that were found in one shard.
-struct FoundJobs {
-    first: Vec<RankedJob>,
-    /// The number of keys before the limit was applied.
-    total: usize,
-}
-
-struct RankedJob {
-    rank: JobRank,
-    latest_runs: Vec<Arc<Run>>,
-}
-
-/// The sort key of the job list, in ascending order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct JobRank {
-    failure: JobFailure,
-    /// The latest run's end as a Unix time, and its fencing token.
-    latest: Reverse<Option<(u64, Token)>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum JobFailure {
-    /// The latest run failed, or it was stopped and the key is not under `permanent-prefixes`.
-    InLatestRun,
-    InEarlierRun,
-    None,
-}
-
-impl JobRank {
-    /// Ranks a key by its `runs`, which are ordered oldest first. Only the latest `runs_max` are considered.
-    fn of(runs: &[Arc<Run>], runs_max: usize, config: &ServerConfig) -> Self {
-        let is_stopped = runs
-            .last()
-            .is_some_and(|run| run.is_stopped && !config.is_permanent(&run.spec.key));
-        let mut latest_first = runs.iter().rev().take(runs_max);
-        let failure = match latest_first.position(|run| run.is_failure()) {
-            Some(0) => JobFailure::InLatestRun,
-            _ if is_stopped => JobFailure::InLatestRun,
-            Some(_) => JobFailure::InEarlierRun,
-            None => JobFailure::None,
+    ) -> Result<Vec<Arc<Run>>, ApiError> {
+        let is_wanted = |run: &&Arc<Run>| {
+            let is_unfinished = run.is_failure() || run.is_stopped;
+            is_unfinished && run.unix_seconds >= since && !self.config().is_permanent(&run.spec.key)
         };
-        let latest = runs.last().map(|run| (run.unix_seconds, run.token));
-        Self {
-            failure,
-            latest: Reverse(latest),
-        }
+        let found = self.read_shards(|_, rules, _| {
+            let latest = Vec::from_iter(self.own_runs(prefixes.runs_in(rules)).filter_map(<[_]>::last));
+            (
+                latest.len(),
+                Vec::from_iter(latest.into_iter().filter(is_wanted).cloned()),
+            )
+        });
+        let (keys_read, runs): (Vec<usize>, Vec<_>) = found.await?.into_iter().unzip();
+        self.pace_reads(keys_read.iter().sum::<usize>() / 8).await;
+
+        let mut runs = runs.concat();
+        runs.sort_by_key(|run| Reverse((run.unix_seconds, run.token)));
+        runs.truncate(limit);
+        Ok(runs)
     }
 }

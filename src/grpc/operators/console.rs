@@ -1,6 +1,6 @@
 //! `ConsoleService`, which supplies the web UI's header and its lists of locks and jobs.
 
-use std::collections::HashSet;
+use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
@@ -17,9 +17,9 @@ use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, select_keys};
 use crate::grpc::locks::scope;
-use crate::service::browse::{BrowseQuery, Counts, Listing, Order, Search};
+use crate::service::HistoryFilter;
+use crate::service::browse::{BrowseQuery, Counts, JobState, ListedJob, Listing, Order, Search};
 use crate::service::prefix_set::PrefixSet;
-use crate::service::{History, HistoryFilter};
 use crate::status::{ApiError, ErrorReason};
 use crate::store::Role;
 
@@ -122,7 +122,7 @@ impl OperatorApi {
         };
 
         if !search.is_empty() && offset == 0 {
-            self.add_matches(&mut response, &selected, &search).await?;
+            self.add_matches(&mut response, &sources, &selected, &search).await?;
         }
         Ok(response)
     }
@@ -131,20 +131,23 @@ impl OperatorApi {
     async fn add_matches(
         &self,
         response: &mut v1::BrowseLocksResponse,
+        sources: &ReportSources<'_>,
         selected: &PrefixSet,
         search: &Search,
     ) -> Result<(), ApiError> {
         let service = &self.admin.service;
-        let job_keys = service.search_jobs(selected, search).await?;
-        response.jobs_total = u32::try_from(job_keys.len()).unwrap_or(u32::MAX);
-        let job_keys = best_matches(job_keys);
-        let reads = Vec::from_iter(job_keys.iter().map(|key| self.read_runs(key)));
-        response.jobs = try_join_all(reads).await?;
+        let mut jobs = sources.list_jobs(selected, search).await?;
+        response.jobs_total = u32::try_from(jobs.len()).unwrap_or(u32::MAX);
+        jobs.sort_unstable_by(|one, other| shortest_first(&one.key, &other.key));
+        response.jobs = sources.read_jobs(jobs.iter().take(MATCHES_MAX)).await?;
+
         // Reading the pools fails briefly after a prefix has moved. The other results are still useful then.
         let mut pool_keys = service.keys_with_pools(selected).await.unwrap_or_default();
         pool_keys.retain(|key| search.is_in(key));
         response.pools_total = u32::try_from(pool_keys.len()).unwrap_or(u32::MAX);
-        response.pools = best_matches(pool_keys).iter().map(ToString::to_string).collect();
+        pool_keys.sort_unstable_by(|one, other| shortest_first(one, other));
+        response.pools = pool_keys.iter().take(MATCHES_MAX).map(ToString::to_string).collect();
+
         while !self.fits(response) && response.jobs.len() + response.pools.len() > 0 {
             response.jobs.pop();
             response.pools.pop();
@@ -152,9 +155,9 @@ impl OperatorApi {
         Ok(())
     }
 
-    /// Reads a page of the keys that have recorded runs, each with its latest runs. The first page also lists the jobs
-    /// that are overdue, are currently running or waiting, or have no recorded run yet.
-    async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
+    /// Reads a page of jobs, each with its latest runs. The first page also has separate lists of the jobs that are
+    /// overdue, are running or waiting, or have never run.
+    async fn job_page(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
         let fields = request.get_ref();
         let service = &self.admin.service;
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
@@ -162,39 +165,30 @@ impl OperatorApi {
         let sources = self.sources(request);
         let selected = select_keys(service, &sources.caller, &prefix, fields.only_permitted)?;
 
-        let ((histories, total), in_use) = tokio::try_join!(
-            biased;
-            service.jobs(&selected, offset + ROWS_MAX, RUNS_MAX),
-            service.jobs_in_use(&selected),
-        )?;
-        let jobs = histories.into_iter().skip(offset).map(job_runs);
-        let jobs = try_join_all(Vec::from_iter(jobs.map(|job| self.completed(job)))).await?;
-        let jobs = with_present_state(jobs, &in_use, &sources).await?;
-
+        let jobs = sources.list_jobs(&selected, &Search::new(&fields.search)).await?;
+        let problems_total = jobs.partition_point(|job| job.facts.state.is_problem());
+        let page = sources.read_jobs(jobs.iter().skip(offset)).await?;
         let mut response = v1::ListJobsResponse {
-            jobs: self.shortened(jobs),
-            overdue: Vec::new(),
-            current: Vec::new(),
-            without_runs: Vec::new(),
-            total: u32::try_from(total).unwrap_or(u32::MAX),
-            problems_total: 0,
+            jobs: self.shortened(page),
+            total: u32::try_from(jobs.len()).unwrap_or(u32::MAX),
+            problems_total: u32::try_from(problems_total).unwrap_or(u32::MAX),
             scope: scope::of_prefixes(service, &selected),
+            ..v1::ListJobsResponse::default()
         };
 
         if offset == 0 {
-            let overdue = service.overdue_jobs(|key| selected.contains(key));
-            let reads = Vec::from_iter(overdue.iter().take(ROWS_MAX).map(|job| self.read_runs(&job.key)));
-            let overdue_runs = try_join_all(reads).await?;
-            response.overdue = with_present_state(overdue_runs, &in_use, &sources).await?;
+            let is_overdue = |job: &&ListedJob| matches!(job.facts.state, JobState::Overdue { .. });
+            response.overdue = sources.read_jobs(jobs.iter().filter(is_overdue)).await?;
 
-            let reads = Vec::from_iter(in_use.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
-            let current = try_join_all(reads).await?;
-            response.current = with_present_state(current, &in_use, &sources).await?;
+            let mut current = Vec::from_iter(jobs.iter().filter(|job| job.facts.in_use_since.is_some()));
+            current.sort_by_key(|job| job.facts.in_use_since);
+            response.current = sources.read_jobs(current).await?;
             response.current.retain(|job| job.now.is_some());
 
-            let keys = service.jobs_without_runs(&selected).await?;
-            let reads = Vec::from_iter(keys.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
-            response.without_runs = try_join_all(reads).await?;
+            let has_only_skips = |job: &&ListedJob| job.facts.last_run.is_none() && job.facts.last_recorded.is_some();
+            let mut without_runs = Vec::from_iter(jobs.iter().filter(has_only_skips));
+            without_runs.sort_by_key(|job| Reverse(job.facts.last_recorded));
+            response.without_runs = sources.read_jobs(without_runs).await?;
         }
 
         while !self.fits(&response) && !response.without_runs.is_empty() {
@@ -209,8 +203,28 @@ impl OperatorApi {
         Ok(response)
     }
 
-    /// Reads the latest runs and skips of one key.
-    async fn read_runs(&self, key: &Arc<str>) -> Result<v1::JobRuns, ApiError> {
+    fn fits(&self, response: &impl Message) -> bool {
+        response.encoded_len() + REPLY_OVERHEAD_BYTES <= self.admin.service.limits().reply_bytes_max
+    }
+}
+
+impl ReportSources<'_> {
+    async fn list_jobs(&self, selected: &PrefixSet, search: &Search) -> Result<Vec<ListedJob>, ApiError> {
+        let is_unusual = |key: &str, held| self.is_unusual(key, held);
+        self.service.list_jobs(selected, search, RUNS_MAX, is_unusual).await
+    }
+
+    /// Reads the details of the first `ROWS_MAX` jobs.
+    fn read_jobs<'a>(
+        &self,
+        jobs: impl IntoIterator<Item = &'a ListedJob>,
+    ) -> impl Future<Output = Result<Vec<v1::JobRuns>, ApiError>> {
+        let reads = jobs.into_iter().take(ROWS_MAX).map(|job| self.read_job(job));
+        try_join_all(Vec::from_iter(reads))
+    }
+
+    /// Reads the latest runs and skips of a job, its current state, and whether it is overdue.
+    async fn read_job(&self, ListedJob { key, facts }: &ListedJob) -> Result<v1::JobRuns, ApiError> {
         let filter = HistoryFilter {
             key: Some(Arc::clone(key)),
             prefix: "".into(),
@@ -218,67 +232,29 @@ impl OperatorApi {
             only_failures: false,
             only_runs: true,
         };
-        let history = self.admin.service.full_history(&filter).await?;
-        let job = v1::JobRuns {
-            key: key.to_string(),
-            ..job_runs(history)
+        let (runs, skips) = tokio::try_join!(
+            biased;
+            self.service.full_history(&filter),
+            self.service.latest_skips(key, RUNS_MAX),
+        )?;
+        let now = match facts.in_use_since {
+            Some(_) => Some(self.read_summary(key).await?),
+            None => None,
         };
-        self.completed(job).await
-    }
 
-    /// Adds the skips of a job, and whether it is overdue.
-    async fn completed(&self, mut job: v1::JobRuns) -> Result<v1::JobRuns, ApiError> {
-        let skips = self.admin.service.latest_skips(&job.key, RUNS_MAX).await?;
-        job.skips = responses::full_history(skips, usize::MAX).events;
-        let monitored = self.admin.service.monitored_job(&job.key);
-        job.monitoring = monitored.as_ref().map(responses::jobs::monitored);
-        Ok(job)
-    }
-
-    fn fits(&self, response: &impl Message) -> bool {
-        response.encoded_len() + REPLY_OVERHEAD_BYTES <= self.admin.service.limits().reply_bytes_max
+        Ok(v1::JobRuns {
+            key: key.to_string(),
+            runs: responses::full_history(runs, usize::MAX).events,
+            skips: responses::full_history(skips, usize::MAX).events,
+            now: now.filter(|summary| summary.holders_total + summary.waiters_total > 0),
+            monitoring: self.service.monitored_job(key).as_ref().map(responses::jobs::monitored),
+        })
     }
 }
 
-/// Converts the runs of one key.
-fn job_runs(history: History) -> v1::JobRuns {
-    let key = history.events.first().map(|run| run.past.spec.key.to_string());
-    v1::JobRuns {
-        key: key.unwrap_or_default(),
-        runs: responses::full_history(history, usize::MAX).events,
-        skips: Vec::new(),
-        now: None,
-        monitoring: None,
-    }
-}
-
-/// Sets `now` to the key's current summary for each job in `in_use`, unless the key has since become free.
-async fn with_present_state(
-    jobs: Vec<v1::JobRuns>,
-    in_use: &[Arc<str>],
-    sources: &ReportSources<'_>,
-) -> Result<Vec<v1::JobRuns>, ApiError> {
-    let in_use: &HashSet<&str> = &in_use.iter().map(AsRef::as_ref).collect();
-    let mut reads = Vec::new();
-    for mut job in jobs {
-        reads.push(async move {
-            if in_use.contains(job.key.as_str()) {
-                let summary = sources.read_summary(&job.key).await?;
-                if summary.holders_total + summary.waiters_total > 0 {
-                    job.now = Some(summary);
-                }
-            }
-            Ok::<_, ApiError>(job)
-        });
-    }
-    try_join_all(reads).await
-}
-
-/// Keeps the shortest of the matching keys, so that an exact match comes first.
-fn best_matches(mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
-    keys.sort_unstable_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
-    keys.truncate(MATCHES_MAX);
-    keys
+/// Orders the keys that match a search, so that an exact match comes first.
+fn shortest_first(one: &str, other: &str) -> Ordering {
+    (one.len(), one).cmp(&(other.len(), other))
 }
 
 fn offset(value: u32) -> Result<usize, ApiError> {
@@ -326,6 +302,6 @@ impl ConsoleService for OperatorApi {
     }
 
     async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> CallResult<v1::ListJobsResponse> {
-        self.admin.respond(self.read_jobs(&request).await)
+        self.admin.respond(self.job_page(&request).await)
     }
 }

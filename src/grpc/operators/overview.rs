@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
+use ticketlock_core::job::Run;
 use ticketlock_core::output::{KeyView, PendingRevoke, Refused};
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
@@ -18,7 +19,7 @@ use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, select_keys};
 use crate::grpc::locks::scope;
 use crate::service::prefix_set::PrefixSet;
-use crate::service::{Cycle, HistoryFilter, Service};
+use crate::service::{Cycle, History, HistoryFilter, Recorded, Service};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
 use crate::telemetry::Telemetry;
@@ -56,7 +57,6 @@ struct ShardSurvey {
 }
 
 /// The latest runs of the jobs whose latest run failed or was stopped.
-#[derive(Default)]
 struct UnfinishedJobs {
     failed: Vec<v1::PastEvent>,
     stopped: Vec<v1::PastEvent>,
@@ -197,26 +197,20 @@ impl ReportSources<'_> {
 
     /// Returns the latest run of each job if it recently failed or was stopped. Omits keys under `permanent-prefixes`.
     async fn unfinished_jobs(&self, selected: &PrefixSet) -> Result<UnfinishedJobs, ApiError> {
-        let (jobs, _total) = self.service.jobs(selected, ROWS_MAX, 1).await?;
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
-        let mut unfinished = UnfinishedJobs::default();
-        for job in jobs {
-            let Some(run) = job.events.first() else { continue };
-            if run.past.unix_seconds < since || self.service.config().is_permanent(&run.past.spec.key) {
-                continue;
-            }
-
-            if run.is_failure() {
-                unfinished
-                    .failed
-                    .extend(responses::full_history(job, usize::MAX).events);
-            } else if run.past.is_stopped {
-                unfinished
-                    .stopped
-                    .extend(responses::full_history(job, usize::MAX).events);
-            }
-        }
-        Ok(unfinished)
+        let runs = self.service.unfinished_runs(selected, since, ROWS_MAX).await?;
+        let (failed, stopped) = runs.into_iter().partition(|run| run.is_failure());
+        let events = |runs: Vec<Arc<Run>>| {
+            let history = History {
+                events: runs.into_iter().map(|run| Recorded::Run(run).into()).collect(),
+                ..History::default()
+            };
+            responses::full_history(history, usize::MAX).events
+        };
+        Ok(UnfinishedJobs {
+            failed: events(failed),
+            stopped: events(stopped),
+        })
     }
 
     /// Returns, for each key, the latest job that was recently skipped in favor of another request.
@@ -240,15 +234,17 @@ impl ReportSources<'_> {
         Ok(summaries)
     }
 
+    /// Returns true if a client's hold of this duration is much longer than usual for its key.
+    pub(super) fn is_unusual(&self, key: &str, held: Duration) -> bool {
+        let usual = self.telemetry.statistics.read(key, |past| past.usual).flatten();
+        usual.is_some_and(|usual| held > usual.limit) && !self.service.config().is_permanent(key)
+    }
+
     fn summary(&self, view: &KeyView) -> v1::KeySummary {
         let usual = self.telemetry.statistics.read(&view.key, |past| past.usual).flatten();
-        let is_permanent = self.service.config().is_permanent(&view.key);
-        let is_unusual = match (view.holders.first(), usual) {
-            _ if is_permanent => false,
-            // A manual hold is never unusual, however long it lasts.
-            (Some(holder), Some(usual)) => !holder.spec.is_manual && holder.held > usual.limit,
-            _ => false,
-        };
+        // A manual hold is never unusual, however long it lasts, and must not hide a client's hold that is.
+        let client = view.holders.iter().find(|holder| !holder.spec.is_manual);
+        let unusual = client.filter(|holder| self.is_unusual(&view.key, holder.held));
 
         let permits = view
             .holders
@@ -256,7 +252,7 @@ impl ReportSources<'_> {
             .map(|holder| u64::from(responses::permits(holder.spec.mode)));
         v1::KeySummary {
             key: view.key.to_string(),
-            holder: view.holders.first().map(responses::holder_with_job),
+            holder: unusual.or(view.holders.first()).map(responses::holder_with_job),
             holders_total: view.holders_total,
             waiter: view.waiters.first().map(responses::waiter_with_job),
             waiters_total: view.waiters_total,
@@ -264,8 +260,8 @@ impl ReportSources<'_> {
             capacity: view.capacity.unwrap_or_default(),
             lock_delay_left: view.lock_delay_left.map(responses::proto_duration),
             usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
-            is_unusual,
-            is_permanent,
+            is_unusual: unusual.is_some(),
+            is_permanent: self.service.config().is_permanent(&view.key),
             freeze: view.freeze.as_ref().map(responses::freeze),
             availability: responses::availability(view.availability).into(),
         }
