@@ -2,33 +2,44 @@
 
 import { call } from "./api.js";
 import {
-  findFreeze,
-  findPool,
+  findCapacity,
+  findFreezes,
   findQueues,
   findRevoke,
-  listedMembers,
-  verifyFreeze,
+  otherFreezes,
+  promotedRivals,
   verifyHolder,
-  verifyMembers,
-  verifyNoPool,
-  verifyWaiter,
+  verifyManualHold,
+  verifyMember,
+  verifyNewPool,
+  verifyPool,
+  verifyPromotion,
+  verifySequence,
+  verifyShortening,
+  verifyThaw,
 } from "./checks.js";
 import {
   freezeConsequences,
-  nextSentences,
+  holdConsequences,
   promoteConsequences,
+  releaseConsequences,
   thawConsequences,
 } from "./consequences.js";
-import { age, freezeText, listText, scopeText, seconds } from "./text.js";
+import { age, freezeText, manualPurpose, scopeText, seconds } from "./text.js";
 import { endTime, exactTime } from "./times.js";
-import { describe } from "./versions.js";
+import {
+  changedPoolWarning,
+  freezeWarning,
+  manualHoldWarning,
+  memberWarning,
+  newPoolWarning,
+  promoteWarning,
+  revokeWarning,
+  thawWarning,
+} from "./warnings.js";
 
 const STOP =
   "The holder is notified, and if it is a ticketlock lock command, its child process is stopped.";
-const RESTORE =
-  "To restore it, freeze the same keys again with the same end time.";
-/** The maximum number of pool members that a warning lists. */
-const MEMBERS_NAMED = 20;
 /** Deadlines that are closer than this count as the same, because the server rounds them. */
 const DEADLINE_TOLERANCE_MS = 100;
 
@@ -57,61 +68,7 @@ const otherPartitions = (scope) =>
     ? ` This does not apply to keys in other partitions: ${scope.other_partitions.join(", ")}.`
     : "";
 
-/** Returns the warning that lists the requests that a promotion cancels, and those that stay queued behind it. */
-function promoteWarning({
-  others,
-  overtaken,
-  unlisted,
-  skipsOvertaken,
-  keepsVersion,
-  freeze,
-}) {
-  const skipped = skipsOvertaken ? overtaken : [];
-  const following = others.filter((waiter) => !skipped.includes(waiter));
-  const names = listText(following.map(describe), following.length + unlisted);
-  const fate = keepsVersion
-    ? "The following requests will wait until you thaw this key"
-    : "These requests get the lock afterwards and would overwrite a hotfix";
-  return [
-    skipped.length > 0 &&
-      `These requests will be cancelled, and their clients will see the reason that you enter: ${listText(skipped.map(describe))}.`,
-    names && `${fate}: ${names}.`,
-    keepsVersion &&
-      freeze?.is_exact &&
-      `This replaces the freeze set ${freezeText(freeze)}`,
-  ]
-    .filter(Boolean)
-    .join(" ");
-}
-
-function freezeWarning({ present, endsEarlier, shortens }) {
-  if (!present) return "";
-  if (shortens) return `This shortens the freeze set ${freezeText(present)}`;
-  if (endsEarlier)
-    return `This has no effect because a longer freeze was set ${freezeText(present)}`;
-  return `This extends the freeze set ${freezeText(present)}`;
-}
-
-function thawWarning({ present, queues = [], hasMoreQueues }) {
-  const sentences = [
-    `This freeze was set ${freezeText(present)}.`,
-    RESTORE,
-    ...nextSentences(queues),
-  ];
-  if (hasMoreQueues) sentences.push("Additional keys will also be unblocked.");
-  return sentences.join(" ");
-}
-
-/** Says how a pending revoke of the same holder combines with this one. The server keeps the earlier deadline. */
-function revokeWarning({ pendingRevoke, time }) {
-  if (!pendingRevoke) return "";
-  const { by, deadline } = pendingRevoke;
-  const effect =
-    deadline <= Date.now() + 1000 * seconds(time)
-      ? "That earlier deadline stays in effect, because a revoke cannot be postponed."
-      : "This brings the deadline forward.";
-  return `The holder was already asked by ${by || "an operator"} to release the lock by ${exactTime(deadline)}. ${effect}`;
-}
+const readKey = (_, { key }) => call("report", { key });
 
 /** `pendingRevoke` is the revoke that applies after the request. */
 function revokeResult(
@@ -135,13 +92,15 @@ const HOLD = {
   path: "hold",
   inputs: ["until"],
   effect: () =>
-    "This places a manual hold on the key until the time below, or until you release the hold. Your request queues behind existing holders and waiters.",
+    "This places a manual hold on the key until the time below, or until you release the hold. Your request queues behind existing holders and waiters, and waits for any freeze to end.",
   fields: ({ time }) => ({ duration: time }),
-  options: ({ key, time }) => ["--for", time, ...literalOption(key)],
+  options: ({ key, time }) => ["--queue", "--for", time, ...literalOption(key)],
+  complete: readKey,
+  consequences: holdConsequences,
   result({ is_held, until }) {
     const status = is_held
       ? "The lock is held"
-      : "The request is queued. Once it is granted, you will hold the lock";
+      : "You do not hold the lock yet, because the request is queued. Once it is granted, you will hold the lock";
     return `${status} until ${endTime(until)}.`;
   },
 };
@@ -151,18 +110,23 @@ const memberNames = (members) =>
 /** Returns true if the user entered a member count instead of member names. */
 const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
 
-const memberList = (pool) =>
-  listText(listedMembers(pool).slice(0, MEMBERS_NAMED), pool.capacity);
+const poolSize = (members) =>
+  isCapacity(members) ? Number(members) : memberNames(members).length;
+
+/** Returns the field with which the server rejects a change if the pool is no longer as the user has seen it. */
+const ifUnchanged = ({ pool }) => ({ expected_version: pool?.version ?? 0 });
 
 const SET_POOL = {
   command: "pool set",
   permission: "pool",
   path: "set-pool",
   inputs: ["members"],
-  fields: ({ members }) =>
-    isCapacity(members)
+  fields: ({ members, pool }) => ({
+    ...(isCapacity(members)
       ? { capacity: members.trim() }
-      : { members: memberNames(members) },
+      : { members: memberNames(members) }),
+    ...ifUnchanged({ pool }),
+  }),
   options: ({ members }) => [
     isCapacity(members)
       ? `--capacity=${members.trim()}`
@@ -172,6 +136,15 @@ const SET_POOL = {
     `The pool has ${pool.capacity} ${pool.capacity === 1 ? "member" : "members"}.`,
 };
 
+const setMember = (is_out) => ({
+  permission: "pool",
+  path: "set-member",
+  verify: (subject) => verifyMember(subject, is_out),
+  warning: memberWarning,
+  fields: ({ member, pool }) => ({ member, is_out, ...ifUnchanged({ pool }) }),
+  operands: ({ key, member }) => ["--", key, member],
+});
+
 /**
  * The actions, by name. An action applies to a *subject*: a key, plus the fields of a holder, waiter or other item.
  *
@@ -180,6 +153,7 @@ const SET_POOL = {
  *
  * These functions receive the subject, merged with the dialog's current values:
  * - `effect` returns the text that tells the user what will happen.
+ * - `earlier` returns the `reason` and `until` from which the dialog starts, and whether that `isReasonFixed`.
  * - `lookUp` fetches additional facts from the server, which are merged into the subject.
  * - `verify` checks that the dialog is still right when the user confirms it, if the server cannot. See checks.js.
  * - `isRuledOut` is true if the request would not do what the dialog says, so that no command is offered.
@@ -190,8 +164,10 @@ const SET_POOL = {
  * These functions receive the response:
  * - `complete` also receives the subject, and fetches facts that the response lacks.
  * - `result` also receives the subject. It returns the text for the user, or nothing if the action had no effect.
- * - `consequences` returns the notes below that text.
+ * - `consequences` also receives the subject. It returns the notes below that text.
  * - `unchanged` returns the text to show in the dialog if `result` returned nothing.
+ *
+ * `outcomeOfError` receives a request's error and the subject, and returns an outcome if the action took effect anyway.
  */
 export const ACTIONS = {
   revoke: {
@@ -221,12 +197,13 @@ export const ACTIONS = {
     path: "force-unlock",
     effect: ({ owner }) =>
       owner
-        ? `This revokes the lock immediately. Unless the holder has set a lock delay, the next waiter can acquire it while ${owner} is still running. ${STOP}`
-        : "This clears the previous holder's lock delay, so the next waiter can acquire the lock without waiting for the delay to expire.",
+        ? `This revokes the lock immediately. Unless a lock delay or a freeze applies, the next waiter can acquire it while ${owner} is still running. ${STOP}`
+        : "This clears the previous holder's lock delay, so that it no longer blocks the next waiter.",
     verify: (subject) => subject.owner && verifyHolder(subject),
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
-    complete: (_, { key }) => call("report", { key }),
+    complete: readKey,
+    consequences: releaseConsequences,
     result({ owner, lock }, subject) {
       if (!owner) return null;
       const done = subject.owner
@@ -254,7 +231,8 @@ export const ACTIONS = {
     effect: ({ owner }) =>
       `This moves ${owner} to the front of the queue and lets the request bypass freezes. The request still waits for the current holders.`,
     warning: promoteWarning,
-    verify: (subject) => subject.keepsVersion && verifyWaiter(subject),
+    verify: verifyPromotion,
+    isRuledOut: (subject) => promotedRivals(subject).length > 0,
     fields: ({ ticket, skipsOvertaken }) => ({
       ticket,
       skip_overtaken: skipsOvertaken,
@@ -284,8 +262,12 @@ export const ACTIONS = {
     fields: ({ time }) => ({ duration: time, permits: 1 }),
     options: (subject) => ["--permits", "1", ...HOLD.options(subject)],
     async complete({ ticket }, { key }) {
-      const { pool } = await call("pool", { key });
+      const [{ pool }, { lock }] = await Promise.all([
+        call("pool", { key }),
+        call("report", { key }),
+      ]);
       return {
+        lock,
         member: pool.members.find(({ holder }) => holder?.ticket === ticket),
       };
     },
@@ -301,8 +283,11 @@ export const ACTIONS = {
     permission: "hold",
     path: "extend-hold",
     inputs: ["until"],
-    effect: ({ owner }) =>
-      `This sets a new end time and reason for the manual hold by ${owner}.`,
+    effect: (hold) =>
+      `This sets a new end time and reason for the manual hold by ${hold.owner} (${manualPurpose(hold)}).`,
+    earlier: ({ metadata }) => metadata,
+    verify: verifyManualHold,
+    warning: manualHoldWarning,
     fields: ({ ticket, time }) => ({ ticket, duration: time }),
     options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
     result: ({ until }) =>
@@ -312,12 +297,16 @@ export const ACTIONS = {
     label: "Release",
     permission: "hold",
     path: "release-hold",
-    effect: ({ owner, fencing_token }) =>
-      fencing_token
-        ? `This releases the manual hold by ${owner}.`
-        : `This withdraws the queued manual hold by ${owner}. It does not affect other holders.`,
+    effect: (hold) =>
+      hold.fencing_token
+        ? `This releases the manual hold by ${hold.owner} (${manualPurpose(hold)}).`
+        : `This withdraws the queued manual hold by ${hold.owner} (${manualPurpose(hold)}). It does not affect other holders.`,
+    verify: verifyManualHold,
+    warning: manualHoldWarning,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
+    complete: readKey,
+    consequences: releaseConsequences,
     result: ({ released }, { fencing_token }) =>
       released &&
       (fencing_token
@@ -331,9 +320,11 @@ export const ACTIONS = {
     inputs: ["until"],
     keyInput: "Key prefix",
     effect: ({ key, is_exact }) =>
-      `This blocks new grants for ${scopeText(key, is_exact)}. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see the reason that you enter.`,
-    lookUp: findFreeze,
-    verify: (subject) => subject.shortens && verifyFreeze(subject),
+      `This blocks new grants for ${scopeText(key, is_exact)}, except to promoted requests. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see the reason that you enter.`,
+    // With another reason, the server would add a second freeze.
+    earlier: ({ freeze }) => freeze && { ...freeze, isReasonFixed: true },
+    lookUp: findFreezes,
+    verify: (subject) => subject.shortens && verifyShortening(subject),
     warning: freezeWarning,
     fields: (subject) => ({
       ...scopeFields(subject),
@@ -354,22 +345,28 @@ export const ACTIONS = {
       `Frozen until ${endTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
     unchanged: ({ freeze, scope }) =>
       `Nothing was changed because these keys are already frozen ${freezeText(freeze)}.${otherPartitions(scope)}`,
+    outcomeOfError: ({ reason }, subject) =>
+      reason === "STILL_FROZEN" && {
+        text: "Your freeze was shortened, but another freeze of these keys lasts longer.",
+        notes: freezeConsequences({ others: otherFreezes(subject) }),
+      },
   },
   thaw: {
     label: "Thaw",
     permission: "freeze",
     path: "thaw",
     effect: ({ key, is_exact }) =>
-      `This lifts the freeze on ${scopeText(key, is_exact)}. Grants resume unless another freeze applies.`,
+      `This lifts one freeze on ${scopeText(key, is_exact)}. Waiters get the lock in queue order once no holder or other freeze blocks them.`,
     lookUp: findQueues,
-    verify: verifyFreeze,
+    verify: verifyThaw,
     warning: thawWarning,
-    fields: scopeFields,
+    fields: (subject) => ({ ...scopeFields(subject), id: subject.freeze.id }),
+    options: ({ freeze }) => (freeze ? ["--id", freeze.id] : []),
     operands: scopeOperands,
     consequences: thawConsequences,
     result: ({ thawed, ended, scope }) =>
       thawed &&
-      `The freeze was lifted. It was set ${[...new Set(ended.map(freezeText))].join("; ")}. ${RESTORE}${otherPartitions(scope)}`,
+      `The freeze was lifted. It was set ${[...new Set(ended.map(freezeText))].join("; ")}.${otherPartitions(scope)}`,
   },
   "forget id": {
     label: "Forget a job ID",
@@ -396,6 +393,7 @@ export const ACTIONS = {
     inputs: ["number"],
     effect: ({ highest }) =>
       `This key skips jobs with a sequence number below ${highest}. Enter the lowest number to allow from now on. This does not start a deployment.`,
+    verify: verifySequence,
     fields: ({ number }) => ({ lower_to: number }),
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>
@@ -410,26 +408,18 @@ export const ACTIONS = {
     keyInput: "Key",
     effect: () =>
       "This creates a pool. Each job is assigned one member per permit.",
-    lookUp: findPool,
-    verify: verifyNoPool,
+    lookUp: findCapacity,
+    verify: verifyNewPool,
     isRuledOut: ({ unseenPool }) => Boolean(unseenPool),
-    warning({ unseenPool, isUnreadable }) {
-      if (isUnreadable)
-        return "You may not inspect this key, so the web UI cannot check whether it has a pool. If it does, this replaces the pool's members.";
-      return (
-        unseenPool &&
-        `This key already has a pool with the members ${memberList(unseenPool)}. To change them, use Edit pool.`
-      );
-    },
+    warning: (subject) => newPoolWarning(subject, poolSize(subject.members)),
   },
   "pool set": {
     ...SET_POOL,
     label: "Edit pool",
     effect: () =>
       "Each job is assigned one member per permit. This list replaces all existing members, but current holders keep their assigned members.",
-    verify: verifyMembers,
-    warning: ({ unseenPool }) =>
-      unseenPool && `The pool now has the members ${memberList(unseenPool)}.`,
+    verify: verifyPool,
+    warning: changedPoolWarning,
   },
   "pool remove": {
     label: "Remove pool",
@@ -438,27 +428,24 @@ export const ACTIONS = {
     path: "remove-pool",
     effect: () =>
       "This removes the pool and its members, so requests for permits will fail unless they specify a capacity. The pool must have no holders or waiters.",
+    verify: verifyPool,
+    warning: changedPoolWarning,
+    fields: ifUnchanged,
     result: ({ removed }) => removed && "The pool was removed.",
   },
   "pool take-out": {
+    ...setMember(true),
     label: "Take out",
-    permission: "pool",
-    path: "set-member",
     effect: ({ member }) =>
       `This takes ${member} out of service, so it is not assigned to new jobs. A job that currently holds the member keeps it.`,
-    fields: ({ member }) => ({ member, is_out: true }),
-    operands: ({ key, member }) => ["--", key, member],
     result: ({ member }) =>
       member && `${member.name} was taken out of service.`,
   },
   "pool put-back": {
+    ...setMember(false),
     label: "Put back",
-    permission: "pool",
-    path: "set-member",
     effect: ({ member }) =>
       `This returns ${member} to service, so it can be assigned to jobs again.`,
-    fields: ({ member }) => ({ member, is_out: false }),
-    operands: ({ key, member }) => ["--", key, member],
     result: ({ member }) => member && `${member.name} is back in service.`,
   },
 };

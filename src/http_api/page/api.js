@@ -33,7 +33,8 @@ async function findTokenHeader() {
 
 /**
  * Calls a path under `/v1` and returns the parsed response. With a `body`, the request is a POST. Empty `query`
- * parameters are omitted. Errors have a user-facing message, and a `status` if the server itself answered.
+ * parameters are omitted. Errors have a user-facing message, and a `status` and `reason` if the server itself
+ * answered.
  */
 export async function call(path, query, { body, token = state.token } = {}) {
   const headers = token ? { [await findTokenHeader()]: `Bearer ${token}` } : {};
@@ -60,6 +61,7 @@ export async function call(path, query, { body, token = state.token } = {}) {
     `The server returned an error: ${visible(answer.detail)}.`,
   );
   error.status = response.status;
+  error.reason = answer.title;
   throw error;
 }
 

@@ -1,8 +1,15 @@
-// Explains what a freeze, a thaw or a promotion has done. Each function returns the notes below the result of its action.
+// Explains what an action has done, and what still blocks its keys. Each function returns the notes below the result of its action.
 
+import { waitingJobs } from "./checks.js";
 import { note } from "./elements.js";
 import { shownKey } from "./names.js";
-import { counted, freezeText, isManual, listText, scopeText } from "./text.js";
+import {
+  counted,
+  freezeText,
+  listText,
+  lockDelayText,
+  scopeText,
+} from "./text.js";
 import { endTime } from "./times.js";
 import { describe } from "./versions.js";
 
@@ -15,32 +22,60 @@ const keysText = (keys) =>
   listText(keys.map(shownKey)) +
   (mayBeTruncated(keys) ? " and possibly more" : "");
 
-const replacedNote = (replaced) =>
-  replaced && warning(`This replaced the freeze set ${freezeText(replaced)}`);
+export const stillFrozenText = (freeze) =>
+  `Still frozen: ${scopeText(freeze.prefix, freeze.is_exact)}, ${freezeText(freeze)}`;
 
-/** Lists a key's waiters in queue order, except for manual holds and the waiter whose ticket is `except`. */
-function queueText({ waiters, waiters_total }, except) {
-  const jobs = waiters.filter(
-    (waiter) => waiter.ticket !== except && !isManual(waiter),
-  );
-  const unlisted = waiters_total - waiters.length;
-  return listText(jobs.map(describe), jobs.length + unlisted);
+/** Names some of a key's `waiters`, and counts those that the server has not listed. */
+function queueText(waiters, lock) {
+  const unlisted = lock.waiters_total - lock.waiters.length;
+  return listText(waiters.map(describe), waiters.length + unlisted);
 }
 
-/** Returns a sentence for each of these keys that has waiting jobs. */
-export const nextSentences = (queues) =>
-  queues
-    .filter((lock) => queueText(lock))
-    .map((lock) => `Next for ${shownKey(lock.key)}: ${queueText(lock)}.`);
+/** Names a key's holders and its lock delay, for which a waiter may have to wait whether or not the key is frozen. */
+function occupancyText(lock) {
+  const owners = lock.holders.slice(0, 1).map((holder) => holder.owner);
+  const holders = listText(owners, lock.holders_total);
+  const held = holders && `The lock is still held by ${holders}.`;
+  return `${held} ${lockDelayText(lock)}`.trim();
+}
 
-export function freezeConsequences({ replaced, covered }) {
-  return [replacedNote(replaced), covered && coverageNotes(covered)];
+/** Says who is next for each of these keys that has waiting jobs, and who is still in the way. */
+export function nextSentences(queues) {
+  return queues.flatMap((lock) => {
+    const names = queueText(waitingJobs(lock), lock);
+    const next = `Next for ${shownKey(lock.key)}: ${names}.`;
+    return names ? `${next} ${occupancyText(lock)}`.trim() : [];
+  });
+}
+
+/** For an action after which the user may expect the next waiter to get the `lock`. */
+export const releaseConsequences = ({ lock }) =>
+  lock?.freeze && warning(stillFrozenText(lock.freeze));
+
+/** Says what a queued manual hold is waiting for. */
+export function holdConsequences({ is_held, lock }) {
+  if (is_held || !lock) return null;
+  return [warning(occupancyText(lock)), releaseConsequences({ lock })];
+}
+
+export function freezeConsequences({ others, covered }) {
+  const alsoFrozen = (freeze) =>
+    note(
+      `Also frozen: ${scopeText(freeze.prefix, freeze.is_exact)}, ${freezeText(freeze)}`,
+    );
+  return [covered && coverageNotes(covered), others.map(alsoFrozen)];
 }
 
 /** Says how many keys a freeze covers, and points out those that the operator may not have intended to freeze. */
 function coverageNotes(covered) {
   const { longer_keys, permanent_prefixes, held_keys, nested_waits } = covered;
   const notes = [coverageTotal(covered)];
+  if (covered.promoted_keys.length)
+    notes.push(
+      warning(
+        `Promoted requests bypass the freeze, and will still get the lock for ${keysText(covered.promoted_keys)}. To stop one, open its key and cancel it.`,
+      ),
+    );
   if (longer_keys.length)
     notes.push(
       warning(
@@ -92,47 +127,52 @@ export function thawConsequences({
 }) {
   const waiters =
     waiters_total > 0
-      ? `${counted(waiters_total, "waiter")} on ${counted(keys_total, "key")} can now proceed in queue order.`
+      ? `No freeze blocks ${counted(waiters_total, "waiter")} on ${counted(keys_total, "key")} any more.`
       : "No waiters were unblocked.";
-  const stillFrozen = (freeze) =>
-    warning(
-      `Still frozen: ${scopeText(freeze.prefix, freeze.is_exact)}, ${freezeText(freeze)}`,
-    );
   return [
     note(waiters),
     nextSentences(queues).map((text) => note(text)),
     queues.length > 0 &&
       keys_total > queues.length &&
       note(`Not listed: ${counted(keys_total - queues.length, "more key")}.`),
-    remaining.map(stillFrozen),
+    remaining.map((freeze) => warning(stillFrozenText(freeze))),
     mayBeTruncated(remaining) &&
       warning("More freezes may still apply. See the Freezes view."),
   ];
 }
 
-export function promoteConsequences({
-  promotion,
-  lock,
-  key_freeze,
-  replaced,
-  skipped_total,
-}) {
-  const skipped =
-    skipped_total > 0 &&
-    note(`Cancelled ${counted(skipped_total, "earlier request")}.`);
-  const following = lock && queueText(lock, promotion.ticket);
-  if (!key_freeze)
-    return [
-      skipped,
-      following &&
-        warning(`These requests get the lock afterwards: ${following}.`),
-    ];
+/** Says which requests get the lock after a promoted one, and when. */
+function followingNotes({ promotion, lock, key_freeze }, { isDeployment }) {
+  const following = waitingJobs(lock, promotion.ticket);
+  if (!key_freeze) {
+    const names = queueText(following, lock);
+    const text = `These requests get the lock afterwards: ${names}.`;
+    return names && note(text, isDeployment ? "bad" : "");
+  }
+
+  const promoted = following.filter((waiter) => waiter.promotion);
+  const blocked = following.filter((waiter) => !waiter.promotion);
+  const names = queueText(blocked, lock);
   return [
-    skipped,
-    replacedNote(replaced),
-    note(
-      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw the key once the fix is on the main branch.`,
-    ),
-    following && note(`These requests wait for the thaw: ${following}.`),
+    promoted.length > 0 &&
+      warning(
+        `These requests were also promoted, so they get the lock afterwards despite the freeze: ${listText(promoted.map(describe))}.`,
+      ),
+    names && note(`These requests wait for the thaw: ${names}.`),
+  ];
+}
+
+export function promoteConsequences(response, subject) {
+  const { lock, key_freeze, skipped_total } = response;
+  const frozen =
+    key_freeze &&
+    (subject.keepsVersion
+      ? `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw the key once the fix is on the main branch.`
+      : `This key stays frozen ${freezeText(key_freeze)}`);
+  return [
+    skipped_total > 0 &&
+      note(`Cancelled ${counted(skipped_total, "earlier request")}.`),
+    frozen && note(frozen),
+    lock && followingNotes(response, subject),
   ];
 }

@@ -1,6 +1,7 @@
 // The dialog that confirms an operator action, asks for a reason, and shows the outcome.
 
 import { ACTIONS } from "./actions.js";
+import { ownFreeze } from "./checks.js";
 import { $, button, element } from "./elements.js";
 import { commandText, execute } from "./execution.js";
 import { shownKey, visible } from "./names.js";
@@ -35,10 +36,12 @@ export function actionButton(name, key, subject = {}) {
   const target = subject.member || subject.owner || subject.title;
   const attributes = {
     class: action.isDangerous && "danger",
-    "aria-label": target ? `${action.label}: ${visible(target)}` : null,
+    "aria-label": target
+      ? `${labelOf(action, subject)}: ${visible(target)}`
+      : null,
   };
   return button(
-    `${name} ${key} ${subject.ticket ?? target}`,
+    `${name} ${key} ${subject.ticket ?? subject.freeze?.id ?? target}`,
     labelOf(action, subject),
     () => openAction({ name, action, subject: { ...subject, key } }),
     attributes,
@@ -62,9 +65,9 @@ function showInput(id, isShown) {
 function openAction(chosen) {
   pending = chosen;
   chosen.seenResults = [...$("result").children];
-  const { name, action, subject } = chosen;
-  // When extending a manual hold, prefill the dialog from its current reason and end time.
-  const earlier = name === "extend" ? subject.metadata : {};
+  const { action, subject } = chosen;
+  // When changing a manual hold or a freeze, prefill the dialog from its current reason and end time.
+  const earlier = action.earlier?.(subject) ?? {};
   $("action-title").textContent = titleOf(
     action,
     subject,
@@ -88,6 +91,7 @@ function openAction(chosen) {
   $("number").placeholder = `less than ${subject.highest}`;
   $("confirm").className = action.isDangerous ? "primary danger" : "primary";
   $("reason").value = earlier.reason ?? "";
+  $("reason").readOnly = Boolean(earlier.isReasonFixed);
   const latest = Date.now() + UNTIL_MS_MAX;
   const start = earlier.until ? Date.parse(earlier.until) : Date.now();
   $("until").min = inputTime(Date.now() + MINUTE_MS);
@@ -118,8 +122,9 @@ async function showFacts() {
 /** Returns the subject of the action with the values that the user has entered. */
 function entered() {
   const { action, subject, facts } = pending;
-  const endsEarlier =
-    Date.parse($("until").value) < Date.parse(facts?.present?.until);
+  const reason = $("reason").value;
+  const own = ownFreeze({ ...facts, reason });
+  const endsEarlier = Date.parse($("until").value) < Date.parse(own?.until);
   const length = action.inputs?.includes("until")
     ? Math.ceil((Date.parse($("until").value) - Date.now()) / 1000)
     : $("within").value;
@@ -127,7 +132,7 @@ function entered() {
     ...subject,
     ...facts,
     key: subject.asksKey ? $("key").value : subject.key,
-    reason: $("reason").value,
+    reason,
     members: $("members").value,
     once: $("once").value,
     number: $("number").value,
@@ -164,7 +169,7 @@ export function updateAction() {
   const missing = needed.find((permission) => !may(permission, subject.key));
   const isAllowed = !missing;
   // Only set the text if it has changed, because screen readers announce an alert each time it is set.
-  const warningText = visible(action.warning?.(subject) ?? "");
+  const warningText = visible(action.warning?.(subject) || "");
   if ($("action-warning").textContent !== warningText)
     $("action-warning").textContent = warningText;
   showInput("shorten", subject.endsEarlier);
@@ -235,6 +240,7 @@ function showResult({ seenResults }, { text, notes, problem }, title) {
 $("action").addEventListener("submit", perform);
 $("action").addEventListener("input", () => {
   if (getSelection().containsNode($("command"), true)) getSelection().empty();
+  $("action-problem").textContent = "";
   updateAction();
 });
 $("key").addEventListener("input", showFacts);

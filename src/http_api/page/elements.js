@@ -1,22 +1,19 @@
 // Builds DOM elements and tables. Client-supplied strings only ever become text nodes, never HTML.
 
 import { visible } from "./names.js";
-import { request } from "./state.js";
+import { link, request, state } from "./state.js";
 import { exactTime, timeText } from "./times.js";
 
 export const $ = (id) => document.getElementById(id);
 /** The click handler of each button in the view. One delegated listener in main.js calls them. */
 export const clicks = new WeakMap();
-/** The sort column and direction that the user has chosen, by table title, at the current place. */
+/** The sort column and direction that the user has chosen, by `tableId`. */
 const orders = new Map();
-/** The titles of the tables that show all their rows. */
+/** The `tableId` of each table that shows all its rows. */
 const expanded = new Set();
 
-/** Resets the sort order and the length of all tables. The tables of another key have the same titles. */
-export function resetTables() {
-  orders.clear();
-  expanded.clear();
-}
+/** Identifies a table at the current place. The tables of another key have the same titles. */
+const tableId = (title) => `${link(state.place)} ${title}`;
 
 /** Creates an element. Attributes and children that are false, null or undefined are left out. */
 export function element(name, attributes, ...children) {
@@ -108,7 +105,7 @@ function patchNode(old, next) {
 
 /** Returns the rows in the order that the user has chosen for the table with this title, if there is one. */
 function sortedRows(title, columns, rows) {
-  const { column, direction } = orders.get(title) ?? {};
+  const { column, direction } = orders.get(tableId(title)) ?? {};
   const value = columns.find((candidate) => candidate.title === column)?.value;
   if (!value) return rows;
   const compare = (a, b) =>
@@ -123,7 +120,7 @@ function tableHead(
   { title: column, value, sort, direction, isWide, isNarrow },
   firstRow,
 ) {
-  const order = orders.get(title);
+  const order = orders.get(tableId(title));
   const current = direction ?? (order?.column === column && order.direction);
   const sortHere = () => {
     // The first click sorts numbers in descending order and strings in ascending order. The second reverses that, and
@@ -134,9 +131,9 @@ function tableHead(
         : ["ascending", "descending"];
     const next = cycle[cycle.indexOf(current) + 1];
     if (next) {
-      orders.set(title, { column, direction: next });
+      orders.set(tableId(title), { column, direction: next });
     } else {
-      orders.delete(title);
+      orders.delete(tableId(title));
     }
     request("render");
   };
@@ -187,14 +184,14 @@ export function table(
         content,
       );
     });
-  const isExpanded = expanded.has(title);
+  const isExpanded = expanded.has(tableId(title));
   const sorted = sortedRows(title, columns, rows);
   const shown = isExpanded ? sorted : sorted.slice(0, rowsShown);
   const toggle = () => {
-    if (expanded.has(title)) {
-      expanded.delete(title);
+    if (expanded.has(tableId(title))) {
+      expanded.delete(tableId(title));
     } else {
-      expanded.add(title);
+      expanded.add(tableId(title));
     }
     request("render");
   };

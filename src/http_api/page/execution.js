@@ -29,7 +29,6 @@ export function commandText(name, subject) {
   if (!subject.keepsVersion) return command;
   // The order is that of `promoteAndFreeze`.
   const freeze = commandLine("freeze", keptKey(subject));
-  if (subject.freeze) return `${command} &&\n${freeze}`;
   // Status 75 means that the waiter has left. After any other failure, it may have been promoted.
   const thaw = commandLine("thaw", keptKey(subject));
   return `${freeze} && {\n${command} ||\n{ test $? = 75 && ${thaw}; false; }; }`;
@@ -61,7 +60,8 @@ export async function execute(action, entered) {
     if (subject.keepsVersion) return await promoteAndFreeze(subject);
     return await outcomeOf(action, await post(action, subject), subject);
   } catch (error) {
-    return { problem: failureText(error) };
+    const outcome = action.outcomeOfError?.(error, subject);
+    return outcome || { problem: failureText(error) };
   }
 }
 
@@ -80,11 +80,12 @@ const failureText = (error) =>
 
 async function outcomeOf(action, response, subject) {
   const further = await action.complete?.(response, subject).catch(() => null);
-  const result = action.result({ ...response, ...further }, subject);
+  const facts = { ...response, ...further };
+  const result = action.result(facts, subject);
   if (result)
     return {
       text: `${result} Done by ${state.server.identity}.`,
-      notes: action.consequences?.(response),
+      notes: action.consequences?.(facts, subject),
     };
   if (!action.unchanged) return GONE;
   return { problem: action.unchanged(response), isUnchanged: true };
@@ -93,59 +94,38 @@ async function outcomeOf(action, response, subject) {
 /**
  * Promotes a waiter and freezes its key. If the waiter has left, the key stays as it was.
  *
- * The key must be frozen before the promoted request can finish, or the next waiter would overwrite its version. If it
- * already is, promoting first leaves nothing to undo.
+ * The key must be frozen before the promoted request can finish, or the next waiter would overwrite its version.
  */
-const promoteAndFreeze = (subject) =>
-  subject.freeze ? promoteThenFreeze(subject) : freezeThenPromote(subject);
-
-async function promoteThenFreeze(subject) {
-  const promoted = await post(ACTIONS.promote, subject);
-  if (!promoted.promotion) return GONE;
-  try {
-    const frozen = await post(ACTIONS.freeze, keptKey(subject));
-    return keptOutcome(promoted, frozen, subject);
-  } catch (error) {
-    return {
-      problem: `${ACTIONS.promote.result(promoted)} However, freezing the key failed, so freeze it yourself. ${failureText(error)}`,
-    };
-  }
-}
-
-async function freezeThenPromote(subject) {
+async function promoteAndFreeze(subject) {
   const frozen = await post(ACTIONS.freeze, keptKey(subject));
   let promoted;
   try {
     promoted = await post(ACTIONS.promote, subject);
   } catch (error) {
     const freezeState = mayHaveApplied(error)
-      ? stillFrozenText(frozen)
+      ? keptFreezeText(frozen)
       : await undoFreeze(frozen, subject);
     return { problem: `${failureText(error)} ${freezeState}` };
   }
-  if (promoted.promotion) return keptOutcome(promoted, frozen, subject);
+  if (promoted.promotion) {
+    const response = { ...promoted, key_freeze: frozen.freeze };
+    return outcomeOf(ACTIONS.promote, response, subject);
+  }
   const freezeState = await undoFreeze(frozen, subject);
   return { text: `The request is no longer queued. ${freezeState}` };
 }
 
-const keptOutcome = (promoted, { freeze, replaced }, subject) =>
-  outcomeOf(
-    ACTIONS.promote,
-    { ...promoted, key_freeze: freeze, replaced },
-    subject,
-  );
-
-const stillFrozenText = ({ freeze }) =>
+const keptFreezeText = ({ freeze }) =>
   `The key is frozen until ${endTime(freeze.until)}, unless you thaw it.`;
 
 /** Lifts the freeze of a promotion that did not happen, and returns the text that says whether the key is frozen now. */
 async function undoFreeze(frozen, subject) {
-  // Someone else has frozen the key in the meantime, and relies on that.
-  if (frozen.replaced || frozen.is_kept) return stillFrozenText(frozen);
+  // The same freeze existed before, for example to keep an earlier hotfix.
+  if (frozen.replaced || frozen.is_kept) return keptFreezeText(frozen);
   try {
-    await post(ACTIONS.thaw, keptKey(subject));
+    await post(ACTIONS.thaw, { ...keptKey(subject), freeze: frozen.freeze });
     return "The freeze for it was lifted again.";
   } catch {
-    return stillFrozenText(frozen);
+    return keptFreezeText(frozen);
   }
 }

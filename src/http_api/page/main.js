@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { updateAction } from "./dialog.js";
-import { $, clicks, patch, resetTables } from "./elements.js";
+import { $, clicks, patch } from "./elements.js";
 import { renderHeader } from "./header.js";
 import { isServerGone, loadServerInfo } from "./servers.js";
 import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
@@ -14,6 +14,7 @@ import { keyView } from "./views/key.js";
 import { locksView } from "./views/locks.js";
 import { overviewView } from "./views/overview.js";
 import { poolsView } from "./views/pools.js";
+import { forgetVisits, lastVisit, rememberView } from "./visits.js";
 
 const REFRESH_MS = 2000;
 const REFRESH_MS_MAX = 10000;
@@ -36,6 +37,8 @@ const viewOf = (place) =>
 /** The number of the latest `load` call. Responses to earlier ones are ignored. */
 let requests = 0;
 let timer = 0;
+/** The position to scroll to once the place in the URL is shown, or null to stay. */
+let arrivalY = null;
 
 /**
  * Returns the current place. If its prefix is broader than the user's home prefix, or has no keys that the user may
@@ -80,8 +83,9 @@ async function load() {
       pause = Math.min(REFRESH_MS_MAX, Math.max(pause, PAUSE_FACTOR * tookMs));
     }
     const isOtherPlace = link(place) !== link(state.place);
-    if (isOtherPlace) resetTables();
-    if (!state.data || isOtherPlace) state.extra = null;
+    // The earlier extra data gives the rows the heights that they had at the remembered scroll position.
+    if (!state.data || isOtherPlace)
+      state.extra = lastVisit(place)?.view.extra ?? null;
     state.needsToken = false;
     state.data = data;
     state.place = place;
@@ -98,8 +102,21 @@ async function load() {
     noteLoadFailure(error);
   }
   render();
-  if (state.data && !state.problem) await loadExtra(number);
+  arrive();
+  if (state.data && !state.problem) {
+    rememberView();
+    await loadExtra(number);
+  }
   if (number === requests) timer = setTimeout(refresh, pause);
+}
+
+/** Moves the focus and the scroll position into a view that has just replaced another. */
+function arrive() {
+  if (arrivalY === null) return;
+  if (document.activeElement !== $("query"))
+    $("view").focus({ preventScroll: true });
+  scrollTo(0, arrivalY);
+  arrivalY = null;
 }
 
 /** Loads the optional extra data for a view that is already shown. If that fails, the view is rendered without it. */
@@ -111,18 +128,19 @@ async function loadExtra(number) {
   if (number !== requests) return;
   state.extra = extra;
   render();
+  rememberView();
 }
 
 /**
- * Records the message for a failed request. The previous data is kept, unless it would mislead or the user may no
- * longer see it.
+ * Records the message for a failed request. The place's last data is shown, unless it would mislead or the user may
+ * no longer see it.
  */
 function noteLoadFailure(error) {
   const isDenied = [401, 403].includes(error.status);
   // Status 421 means that the keys now belong to another partition, where they may be held.
   const hasMoved = error.status === 421;
-  const isOtherPlace = link(currentPlace()) !== link(state.place);
-  if (isDenied || hasMoved || isOtherPlace) state.data = null;
+  if (isDenied || hasMoved) forgetVisits();
+  Object.assign(state, lastVisit(currentPlace())?.view ?? { data: null });
   state.needsToken =
     isDenied && !state.token && state.server?.has_access_file !== false;
   // A standby rejects every view, which its own banner explains.
@@ -167,11 +185,12 @@ function render() {
 /** Loads the place in the current URL, and clears the previous place's result and dialog. */
 function navigate() {
   keepToken();
+  history.replaceState({ ...history.state, isVisited: true }, "");
   if (document.activeElement !== $("query"))
     $("query").value = currentPlace().search;
   $("result").textContent = "";
   $("action").close();
-  return load();
+  load();
 }
 
 /**
@@ -192,6 +211,13 @@ function search() {
   navigate();
 }
 
+/** Applies the text of the view's filter field, without adding a history entry. */
+function applyFilter(text) {
+  const place = { ...currentPlace(), filter: text.trim(), offset: "" };
+  history.replaceState(history.state, "", link(place));
+  load();
+}
+
 function toggleExactTimes() {
   state.showsExactTimes = !state.showsExactTimes;
   $("exact-times").setAttribute("aria-pressed", state.showsExactTimes);
@@ -208,6 +234,10 @@ $("search").addEventListener("submit", (event) => {
   clearTimeout(typing);
   search();
 });
+$("view").addEventListener("input", ({ target }) => {
+  clearTimeout(typing);
+  typing = setTimeout(applyFilter, TYPING_MS, target.value);
+});
 $("view").addEventListener("click", (event) => {
   const click = clicks.get(event.target.closest("button"));
   click?.();
@@ -220,18 +250,18 @@ $("pause").addEventListener("click", () => {
   $("pause").setAttribute("aria-pressed", state.isPaused);
   load();
 });
-addEventListener("hashchange", async () => {
+addEventListener("hashchange", () => {
   clearTimeout(typing);
-  const before = state.place;
-  await navigate();
-  const isSamePlace = ["view", "key", "prefix", "client", "offset"].every(
-    (name) => before[name] === state.place[name],
-  );
+  const place = currentPlace();
+  if ($("filter")) $("filter").value = place.filter;
+
   // If only the sort order has changed, leave the focus on the column that was clicked.
-  if (isSamePlace) return;
-  if (document.activeElement !== $("query"))
-    $("view").focus({ preventScroll: true });
-  scrollTo(0, 0);
+  const unsorted = (any) => link({ ...any, order: "", reversed: "" });
+  const isReordered = state.data && unsorted(place) === unsorted(state.place);
+  // Only Back and Forward lead to an entry that has been visited.
+  const earlier = history.state?.isVisited && lastVisit(place);
+  arrivalY = earlier?.scrollY ?? (isReordered ? null : 0);
+  navigate();
 });
 addEventListener("ticketlock-load", load);
 addEventListener("ticketlock-render", render);

@@ -15,6 +15,7 @@ use crate::text::{lookalike_pattern, suspicious_pattern};
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(
     include_str!("state.js"),
+    include_str!("visits.js"),
     include_str!("times.js"),
     include_str!("names.js"),
     include_str!("text.js"),
@@ -27,8 +28,9 @@ const SCRIPT: &str = concat!(
     include_str!("session.js"),
     include_str!("servers.js"),
     include_str!("header.js"),
-    include_str!("consequences.js"),
     include_str!("checks.js"),
+    include_str!("consequences.js"),
+    include_str!("warnings.js"),
     include_str!("actions.js"),
     include_str!("execution.js"),
     include_str!("dialog.js"),

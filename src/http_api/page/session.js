@@ -5,7 +5,8 @@
 // Signing out deletes the stored half, which invalidates the pad in all history entries at once.
 //
 // Tabs can also share the token over a `BroadcastChannel`. Any page of the same origin can listen to it, so under a
-// path prefix the user must opt in.
+// path prefix the user must opt in. A shared token is stored with its pad, because hiding that would protect nothing,
+// and opening a bookmark creates a history entry without state.
 
 /* global BroadcastChannel */
 
@@ -14,10 +15,11 @@ import { $ } from "./elements.js";
 import { readInvitation } from "./invitation.js";
 import { visible } from "./names.js";
 import { request, state } from "./state.js";
+import { forgetVisits } from "./visits.js";
 
 const STORAGE_KEY = `ticketlock ${base}`;
 /** The random bytes with which the stored token is XORed. */
-let pad = history.state?.pad;
+let pad;
 /** True if the token may be shared with the user's other tabs. */
 let isShared = false;
 const otherTabs = openChannel();
@@ -56,7 +58,7 @@ function withStorage(use) {
 
 const xor = (bytes) => bytes.map((byte, index) => byte ^ pad[index]);
 
-/** Returns the stored record, if any: the XORed token `bytes`, and the random `id` of that sign-in. */
+/** Returns the stored record, if any: the XORed token `bytes`, the random `id` of that sign-in, and its `sharedPad`. */
 const storedToken = () =>
   withStorage((storage) => JSON.parse(storage.getItem(STORAGE_KEY)));
 
@@ -64,9 +66,11 @@ const storedToken = () =>
 export function restoreToken() {
   const stored = storedToken();
   // Compare the IDs, because this history entry's pad may belong to an earlier sign-in.
-  if (pad && stored && stored.id === history.state.id) {
+  const isEntryCurrent = stored && stored.id === history.state?.id;
+  pad = isEntryCurrent ? history.state.pad : stored?.sharedPad;
+  if (pad) {
     state.token = String.fromCharCode(...xor(stored.bytes));
-    isShared = stored.isShared;
+    isShared = Boolean(stored.sharedPad);
   } else {
     otherTabs?.postMessage({ asks: true });
   }
@@ -75,7 +79,7 @@ export function restoreToken() {
 /** Saves the pad in the current history entry, so that a reload finds it. Call this for each new entry. */
 export function keepToken() {
   if (!state.token) return;
-  history.replaceState({ pad, id: storedToken()?.id }, "");
+  history.replaceState({ ...history.state, pad, id: storedToken()?.id }, "");
 }
 
 export function openSignIn() {
@@ -136,7 +140,7 @@ function acceptToken(token, mayShare) {
   withStorage((storage) =>
     storage.setItem(
       STORAGE_KEY,
-      JSON.stringify({ id: Math.random(), bytes, isShared }),
+      JSON.stringify({ id: Math.random(), bytes, sharedPad: isShared && pad }),
     ),
   );
   keepToken();
@@ -154,6 +158,7 @@ export function signOut(cause) {
   state.signedOut = cause;
   state.data = null;
   state.info = null;
+  forgetVisits();
   $("result").textContent = "";
   if (state.server) {
     state.server = { ...state.server, identity: "", permissions: [] };
@@ -172,7 +177,12 @@ $("account").addEventListener("click", () => {
 otherTabs?.addEventListener("message", hearOtherTab);
 $("share").checked = base === location.origin;
 $("share-risk").hidden = base === location.origin;
+// Opening a bookmark of the current URL replaces the history entry without a `hashchange` event.
+addEventListener("popstate", keepToken);
 $("sign-in").addEventListener("submit", signIn);
+$("token").addEventListener("input", () => {
+  $("sign-in-problem").textContent = "";
+});
 $("sign-in").addEventListener("close", () => {
   $("token").value = "";
 });

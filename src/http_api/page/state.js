@@ -40,6 +40,7 @@ export function currentPlace() {
     key: "",
     prefix: "",
     search: "",
+    filter: "",
     client: "",
     order: "",
     reversed: "",
@@ -60,6 +61,9 @@ export const prefixesOf = (permission) =>
 
 export const may = (permission, key) =>
   prefixesOf(permission).some((prefix) => key.startsWith(prefix));
+
+/** True if a freeze or manual hold of this operator was made in the web UI with the user's identity. */
+export const isOwn = (operator) => operator === state.server.identity;
 
 /** Returns the prefixes that the user may inspect, without those nested under another one. */
 export function rootPrefixes() {

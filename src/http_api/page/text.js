@@ -71,6 +71,12 @@ const OBSTACLES = {
 /** Says why a request for a key or a pool would not be granted now. The text is empty if it would be. */
 export const obstacleText = ({ availability }) => OBSTACLES[availability] ?? "";
 
+/** Names a key's lock delay, if it has one. On a semaphore or a shared lock, it applies beside the current holders. */
+export const lockDelayText = ({ lock_delay_left }) =>
+  lock_delay_left
+    ? `An earlier holder's lock delay lasts for another ${age(seconds(lock_delay_left))}.`
+    : "";
+
 /** Describes the keys to which a freeze applies. */
 export function scopeText(prefix, isExact) {
   if (isExact) return shownKey(prefix);
@@ -84,3 +90,10 @@ export const covers = ({ prefix, is_exact }, key) =>
 
 export const freezeText = ({ by, reason, until }) =>
   `by ${by || "an operator"} until ${endTime(until)}: ${reason}`;
+
+export const promotionText = ({ owner, by, reason }) =>
+  `${owner} was promoted by ${by || "an operator"}: ${reason}`;
+
+/** Returns a manual hold's reason and end time. */
+export const manualPurpose = ({ metadata }) =>
+  `${metadata.reason}, until ${endTime(metadata.until)}`;

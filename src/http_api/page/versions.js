@@ -15,6 +15,11 @@ export function pastJob({ event, run, skipped, missed }) {
   return { once, sequence, owner: event.owner, metadata: event.metadata };
 }
 
+/** True if the key's jobs have sequence numbers, so that each success replaces the previously deployed version. */
+export const hasDeployments = ({ jobs, holders, waiters }) =>
+  Boolean(jobs?.highest) ||
+  [...holders, ...waiters].some((client) => client.sequence != null);
+
 /** Returns the known parts of a job's version, most informative first. */
 export function versionParts({ once, sequence, metadata: { commit, ref } }) {
   const isHash = /^[0-9a-f]{40,}$/i.test(commit);

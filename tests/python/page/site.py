@@ -12,6 +12,7 @@ import tempfile
 import unittest
 import urllib.parse
 import urllib.request
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
@@ -88,10 +89,14 @@ class PageTest(unittest.TestCase):
         (self.folder / "access.new").replace(self.folder / "access.toml")
 
     def start(
-        self, *flags: str, listen: str = "127.0.0.1:0", store: str = "memory:"
+        self,
+        *flags: str,
+        listen: str = "127.0.0.1:0",
+        store: str = "memory:",
+        prefix: Sequence[str] = (),
     ) -> None:
         self.server = self.stack.enter_context(
-            Server(*flags, listen=listen, store=store)
+            Server(*flags, listen=listen, store=store, prefix=prefix)
         )
         self.url = f"http://{self.server.grpc}"
         self.environment = {
@@ -131,6 +136,10 @@ class PageTest(unittest.TestCase):
         with urllib.request.urlopen(request, timeout=BOUND_SECONDS) as response:
             return json.load(response)
 
+    def operate(self, path: str, token: str = "ops-token", **fields: object) -> Any:
+        """Performs an operator's action over HTTP, as a colleague of the page's user."""
+        return self.post(path, token, **{"reason": "a colleague", **fields})
+
     def lock(
         self,
         key: str,
@@ -163,6 +172,9 @@ class PageTest(unittest.TestCase):
 
     def request_lock(self, key: str, owner: str, **fields: object) -> Any:
         """Sends a request over HTTP that stays open until the test ends, and returns its first event."""
+        return next(self.lock_events(key, owner, **fields))
+
+    def lock_events(self, key: str, owner: str, **fields: object) -> Iterator[Any]:
         headers = {"Authorization": "Bearer team-token", "Accept": "text/event-stream"}
         body = {"key": key, "owner": owner, "ttl": "300s", **fields}
         request = urllib.request.Request(
@@ -171,8 +183,11 @@ class PageTest(unittest.TestCase):
         events = self.stack.enter_context(
             urllib.request.urlopen(request, timeout=BOUND_SECONDS)
         )
-        first = next(line for line in events if line.startswith(b"data:"))
-        return json.loads(first.removeprefix(b"data:"))
+        return (
+            json.loads(line.removeprefix(b"data:"))
+            for line in events
+            if line.startswith(b"data:")
+        )
 
     def run_shell(self, command: str) -> subprocess.CompletedProcess[str]:
         """Runs a command that the page or the CLI has offered, as an operator."""
@@ -253,6 +268,12 @@ class PageTest(unittest.TestCase):
             self.page.locator(f"#{name}").fill(value)
         self.page.locator("#confirm").click()
         expect(self.page.locator("#result")).to_contain_text(result)
+
+    def confirm(self) -> None:
+        self.page.locator("#confirm").click()
+
+    def expect_text(self, element: str, text: str) -> None:
+        expect(self.page.locator(f"#{element}")).to_contain_text(text)
 
     def follow(self, *links: str) -> None:
         for name in links:

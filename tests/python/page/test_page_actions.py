@@ -114,8 +114,8 @@ class ActionsTest(PageTest):
             self.assert_recorded(operation, reason)
 
     def test_the_timeline_names_who_has_ended_a_colleagues_hold(self) -> None:
-        self.post("hold", "ops-token", key="web", by="ann", reason="x", duration="600s")
-        self.post("release-hold", "ops-token", key="web", by="bob", reason="x")
+        ticket = self.operate("hold", key="web", by="ann", duration="600s")["ticket"]
+        self.operate("release-hold", key="web", by="bob", ticket=ticket)
         self.open_key()
         self.sign_in("ops")
         expect(self.rows("Timeline")).to_contain_text("released by ops/bob")
@@ -169,6 +169,7 @@ class ActionsTest(PageTest):
         job = self.lock("staging", "ci", "--permits=1", waits=True)
         self.act("Put back", "repaired", "is back in service")
         job.expect("acquired")
+        expect(self.rows("Members of staging")).to_contain_text("in use")
         self.open_action("Remove pool")
         self.page.locator("#confirm").click()
         expect(self.page.locator("#action-problem")).to_contain_text(
@@ -178,6 +179,7 @@ class ActionsTest(PageTest):
         job.stop()
         expect(self.rows("Members of staging").locator(".badge")).to_have_text("free")
         self.act("Edit pool: staging", "numbers", "The pool has 4 members", members="4")
+        expect(self.rows("Members of staging")).to_have_count(4)
         self.act("Remove pool", "unused", "The pool was removed")
         for operation, reason in [
             ("SetPool", "numbers"),

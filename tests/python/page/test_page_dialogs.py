@@ -1,22 +1,11 @@
 """Tests that an action, and the command that its dialog offers, do what the dialog says, even if the state has changed."""
 
-from typing import Any
-
 from playwright.sync_api import Route, expect
 
 from page.site import PageTest
 
 
 class DialogsTest(PageTest):
-    def operate(self, path: str, **fields: object) -> Any:
-        return self.post(path, "ops-token", **{"reason": "a colleague", **fields})
-
-    def confirm(self) -> None:
-        self.page.locator("#confirm").click()
-
-    def expect_text(self, element: str, text: str) -> None:
-        expect(self.page.locator(f"#{element}")).to_contain_text(text)
-
     def members(self, key: str) -> list[str]:
         return [
             member["name"] for member in self.read("pool", key=key)["pool"]["members"]
@@ -149,33 +138,27 @@ class DialogsTest(PageTest):
         self.open_action("Promote")
         promotion = self.confirm_and_await(self.delay("promote"))
         self.assertEqual(self.freeze_reasons(), ["because"])
+        self.operate("freeze", prefix="web", is_exact=True, duration="600s")
         self.operate("cancel-ticket", key="web", ticket=ticket)
         promotion.continue_()
         self.expect_text("result", "no longer queued. The freeze for it was lifted")
-        self.assertEqual(self.freeze_reasons(), [])
+        self.assertEqual(self.freeze_reasons(), ["a colleague"])
 
     def test_the_promote_command_freezes_only_for_a_waiter(self) -> None:
         ticket = self.stage_hotfix()
         command = self.offered_command("Promote")
+        self.operate("freeze", prefix="web", is_exact=True, duration="600s")
         self.output_of(command)
-        self.assertEqual(self.freeze_reasons(), ["because"])
+        self.assertEqual(self.freeze_reasons(), ["because", "a colleague"])
 
-        self.operate(
-            "freeze", prefix="web", is_exact=True, duration="600s", shorten=True
-        )
-        self.expect_text("view", "a colleague")
-        command_while_frozen = self.offered_command("Promote")
+        self.output_of("ticketlock thaw --key web")
         self.operate("cancel-ticket", key="web", ticket=ticket)
-        self.run_shell(command_while_frozen)
-        self.assertEqual(self.freeze_reasons(), ["a colleague"])
-
-        self.operate("thaw", prefix="web", is_exact=True)
         self.run_shell(command)
-        self.assertEqual(self.freeze_reasons(), [])
+        self.assertEqual(self.freeze_reasons(), ["a colleague"])
 
         # A promotion whose reply is lost may have been applied.
         self.run_shell(command.replace("ticketlock promote", "sh -c 'exit 69'"))
-        self.assertEqual(self.freeze_reasons(), ["because"])
+        self.assertEqual(self.freeze_reasons(), ["because", "a colleague"])
 
     def test_commands_accept_names_that_look_like_patterns(self) -> None:
         self.operate("set-pool", key="gpu/*", members=["a", "b"])

@@ -20,9 +20,6 @@ class ExplanationsTest(PageTest):
         self.page.goto(f"{self.url}/#key={key}")
         expect(self.page.locator("h1")).to_have_text(key)
 
-    def operate(self, path: str, **fields: object) -> Any:
-        return self.post(path, "ops-token", **fields)
-
     def freeze(self, prefix: str, reason: str) -> None:
         self.operate("freeze", prefix=prefix, duration="86400s", reason=reason)
 
@@ -206,38 +203,6 @@ class ExplanationsTest(PageTest):
         )
         expect(picture).not_to_contain_text("guess")
 
-    def test_a_freeze_is_only_shortened_on_request(self) -> None:
-        """The dialog shows the longer freeze, and asks again if that has changed since."""
-        self.page.goto(f"{self.url}/#view=freezes&prefix=deploy/")
-        self.sign_in("ops")
-        warning = self.page.locator("#action-warning")
-        problem = self.page.locator("#action-problem")
-        confirm = self.page.locator("#confirm")
-
-        self.open_action("Freeze", "a short test")
-        self.freeze("deploy/", "the sale")
-        confirm.click()
-        expect(problem).to_contain_text("already frozen")
-        expect(warning).to_contain_text("the sale")
-
-        self.page.locator("#key").fill("deploy/web")
-        expect(warning).to_be_empty()
-        self.page.locator("#key").fill("deploy/")
-        self.page.get_by_label("Shorten the existing freeze").check()
-        self.freeze("deploy/", "the audit")
-        confirm.click()
-        expect(problem).to_contain_text("you have not seen yet")
-        expect(warning).to_contain_text("the audit")
-
-        expect(confirm).to_have_text("Shorten freeze")
-        self.screenshot("shorten-freeze")
-        confirm.click()
-        expect(self.page.locator("#result")).to_contain_text(
-            "This replaced the freeze set by ops"
-        )
-        expect(self.page.locator("#result")).to_contain_text("the audit")
-        expect(self.page.locator("#result")).to_contain_text("covers no known keys")
-
     def test_a_freeze_that_cannot_be_read_is_not_shortened(self) -> None:
         """The server keeps it even if the user may freeze the keys, but not inspect them."""
         rule = '[[rule]]\nidentity = "shop"\nprefix = "shop/"\nallow = ["inspect"]\n'
@@ -248,7 +213,7 @@ class ExplanationsTest(PageTest):
         )
         self.page.goto(f"{self.url}/#view=freezes")
         self.sign_in("shop")
-        self.open_action("Freeze")
+        self.open_action("Freeze", "the move")
         self.page.locator("#key").fill("db/")
         self.page.locator("#confirm").click()
         expect(self.page.locator("#action-problem")).to_contain_text("already frozen")
@@ -278,37 +243,9 @@ class ExplanationsTest(PageTest):
         )
         self.screenshot("covered-keys")
         self.freeze("deploy/webhooks", "the audit")
-        self.act("Thaw", "the sale is over", "1 waiter on 1 key can now proceed")
+        self.act("Thaw", "the sale is over", "No freeze blocks 1 waiter on 1 key")
         expect(self.page.locator("#result")).to_contain_text(
             "Still frozen: all keys that start with deploy/webhooks"
-        )
-
-    def test_a_thaw_first_says_whose_freeze_it_ends(self) -> None:
-        """That also holds if a colleague replaces the freeze while the dialog is open."""
-        self.freeze("deploy/", "the sale")
-        self.page.goto(f"{self.url}/#view=freezes")
-        self.sign_in("no-pool")
-        self.open_action("Thaw")
-        warning = self.page.locator("#action-warning")
-        expect(warning).to_contain_text(
-            re.compile(r"set by ops until .*\d.*: the sale\. To restore it")
-        )
-
-        self.post(
-            "freeze",
-            "no-hold-token",
-            prefix="deploy/",
-            duration="600s",
-            shorten=True,
-            reason="the audit",
-        )
-        self.page.locator("#confirm").click()
-        expect(self.page.locator("#action-problem")).to_contain_text("not seen yet")
-        expect(warning).to_contain_text("set by no-hold until")
-        self.screenshot("thaw")
-        self.page.locator("#confirm").click()
-        expect(self.page.locator("#result")).to_contain_text(
-            "The freeze was lifted. It was set by no-hold until"
         )
 
     def test_a_leader_and_its_stand_in_need_no_attention(self) -> None:
@@ -379,7 +316,7 @@ class ExplanationsTest(PageTest):
         self.sign_in("no-cancel")
         self.open_action("Promote: team/fix-1")
         expect(self.page.locator("#action-warning")).to_contain_text(
-            "would overwrite a hotfix: team/old, team/fix-2, team/later."
+            "get the lock afterwards: team/old, team/fix-2, team/later."
         )
         self.screenshot("promote")
         self.page.locator("#skip").check()
@@ -434,7 +371,7 @@ class ExplanationsTest(PageTest):
         expect(self.region("Live")).to_contain_text(
             "a rollback to sequence 6.Previous version: commit c7, sequence 7"
         )
-        expect(self.page.get_by_role("button", name="Change freeze")).to_be_visible()
+        expect(self.page.get_by_role("button", name="Change freeze")).to_have_count(1)
         expect(self.region("Live").get_by_role("link")).to_have_text(RUN_URL)
         expect(self.region("Deploys next")).to_contain_text("commit c8sequence 8")
         expect(self.rows("Timeline").first).to_contain_text("livecommit c6, v6")

@@ -174,7 +174,7 @@ class PermissionsTest(SceneTest):
         self.assertNotIn("secret", json.dumps(lists))
         self.assertEqual(lists["overview"]["activity"], [])
         self.assertEqual(
-            [lists[path]["total"] for path in ["jobs", "pools", "freezes"]], [6, 3, 4]
+            [lists[path]["total"] for path in ["jobs", "pools", "freezes"]], [13, 3, 4]
         )
 
     def test_other_lists_are_still_refused(self) -> None:

@@ -28,6 +28,20 @@ export async function loadBlockers(keys) {
   return new Map(await Promise.all(keys.slice(0, KEYS_CHECKED).map(load)));
 }
 
+/**
+ * Returns the `/v1/why` response for a key. The first `KEYS_CHECKED` keys that its holders wait for also get their
+ * pending `revokes`.
+ */
+export async function loadChain(key) {
+  const why = await call("why", { key });
+  const addRevokes = async (step) => {
+    const { revokes } = await call("report", { key: step.lock.key });
+    step.revokes = revokes;
+  };
+  await Promise.all(why.steps.slice(1, 1 + KEYS_CHECKED).map(addRevokes));
+  return why;
+}
+
 export function blockerNote(blockers, key) {
   const awaited = awaitedKeys(blockers?.get(key));
   return awaited && note(["(its holder is waiting for ", awaited, ")"]);

@@ -14,8 +14,9 @@ import { versionNote } from "../versions.js";
 import {
   buttons,
   clientLink,
+  freezeButtons,
   keyLink,
-  thawButton,
+  revokeText,
   unacknowledgedNote,
 } from "./parts.js";
 
@@ -124,12 +125,16 @@ const waitArrow = ({ isGuess, picture }) =>
 /** Returns the picture of one holder, and of its waits. Only a holder that is certain to be the cause gets buttons. */
 function holderBranch(step, holder, waits) {
   const isCause = step.isCertain && !waits.length;
+  const revoke = step.revokes?.find(
+    ({ fencing_token }) => fencing_token === holder.fencing_token,
+  );
   const facts = [
     clientLink(holder.owner),
     note(`for ${age(seconds(holder.held))}`),
     note(holder.metadata.command ?? holder.metadata.reason ?? ""),
     versionNote(holder),
     unacknowledgedNote(holder),
+    revoke && note(revokeText(revoke)),
   ];
   return arrow(
     "held by",
@@ -182,7 +187,7 @@ function keyNode(step, why) {
           box(
             kind,
             freezeText(freeze),
-            step.isCertain && buttons(thawButton(freeze)),
+            step.isCertain && buttons(freezeButtons(freeze)),
           ),
         ),
       ...holderBranches(step, why),

@@ -7,6 +7,8 @@ import {
   age,
   count,
   isManual,
+  lockDelayText,
+  manualPurpose,
   membersText,
   obstacleText,
   seconds,
@@ -15,7 +17,6 @@ import { pastJob, versionNote } from "../versions.js";
 import {
   clientName,
   keyLink,
-  manualPurpose,
   mayBeCutOff,
   overdueText,
   startTime,
@@ -31,6 +32,12 @@ const waitingText = ({ waiters_total }) =>
 const clientAndCommand = ({ owner, metadata }) => [
   clientName(owner),
   metadata.command && ` (${metadata.command})`,
+];
+
+const heldByText = ({ holder, holders_total }) => [
+  "held by ",
+  clientAndCommand(holder),
+  holders_total > 1 && ` and ${count(holders_total - 1)} more`,
 ];
 
 const deadlockFinding = ({ keys, is_guessed, lasted }) => ({
@@ -72,6 +79,8 @@ const ongoingFinding = (row, { what, kind, client, text }) => ({
     text,
     waitingText(row),
     row.holder ? versionNote(row.holder) : note(obstacleText(row)),
+    row.holder && note(lockDelayText(row)),
+    row.freeze && note("The key is also frozen.", "frozen"),
   ],
   when: startTime(client.held ?? client.waited),
 });
@@ -111,12 +120,16 @@ function manualFinding(row, lock) {
     ? manual.map((client, index) => [index > 0 && "; ", manualText(client)])
     : "Open the key to see its active or queued manual holds";
   const first = manual[0] ?? row.holder ?? row.waiter;
+  const blocker =
+    row.holder && !isManual(row.holder) && !first.fencing_token
+      ? [heldByText(row), ` for ${age(seconds(row.holder.held))}`]
+      : !row.holder && obstacleText(row);
   return {
     keys: [row.key],
     what: "Manual hold",
     kind: "manual",
     isHarmless: Number(row.waiters_total) === 0,
-    text: [text, waitingText(row), !row.holder && note(obstacleText(row))],
+    text: [text, waitingText(row), blocker && note(blocker)],
     when: startTime(first.held ?? first.waited),
   };
 }
@@ -126,12 +139,17 @@ const longWaitFinding = (row) =>
     what: "Long wait",
     kind: "waiting",
     client: row.waiter,
-    text: row.holder ? ["held by ", clientAndCommand(row.holder)] : "not held",
+    text: row.holder ? heldByText(row) : "not held",
   });
 
-/** Long waits are expected during a freeze, and for candidates in a leader election that has a leader. */
-function isLongWait({ holder, waiter, freeze, is_permanent }) {
-  if (freeze || (is_permanent && holder)) return false;
+/**
+ * Long waits are expected behind a manual hold, and for candidates in a leader election that has a leader. They are also
+ * expected during a freeze, unless a client has held the lock for long and would block the key anyway.
+ */
+function isLongWait({ holder, holders_total, waiter, freeze, is_permanent }) {
+  if (holder && is_permanent) return false;
+  if (holder && isManual(holder) && Number(holders_total) === 1) return false;
+  if (freeze && seconds(holder?.held) < LONG_WAIT_SECONDS) return false;
   return seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
 }
 
@@ -146,8 +164,8 @@ function withoutRepeats(all) {
 }
 
 /**
- * Returns all findings, most urgent first. A key can have one about its present state and one about its past, so that
- * an earlier failure never hides a stuck queue. The optional map `locks` has the details of some keys.
+ * Returns all findings, most urgent first. A key can have one about its present state, one about its manual holds and
+ * one about its past, so that nothing hides a stuck queue. The optional map `locks` has the details of some keys.
  */
 export function findings(overview, locks) {
   const { deadlocks, unusual, failed_jobs, losses, manual, longest_waits } =
@@ -155,11 +173,12 @@ export function findings(overview, locks) {
   const present = withoutRepeats([
     ...deadlocks.filter((cycle) => !cycle.is_guessed).map(deadlockFinding),
     ...unusual.filter((row) => row.holder).map(unusualFinding),
-    ...manual.map((row) => manualFinding(row, locks?.get(row.key))),
     // Guessed deadlocks come late, so that they do not hide a definite finding about the same keys.
     ...deadlocks.filter((cycle) => cycle.is_guessed).map(deadlockFinding),
     ...longest_waits.filter(isLongWait).map(longWaitFinding),
   ]);
+  // A manual hold is often queued because the holder is stuck, so neither finding may hide the other.
+  present.push(...manual.map((row) => manualFinding(row, locks?.get(row.key))));
   const past = withoutRepeats([
     ...failed_jobs.map((run) => endedFinding("Failed job", run)),
     ...overview.stopped_jobs.map((run) => endedFinding("Stopped job", run)),

@@ -6,12 +6,13 @@ import { element, moment, note, table } from "../elements.js";
 import { state } from "../state.js";
 import { endTime } from "../times.js";
 import {
+  buttons,
+  freezeButtons,
   frozenKeys,
   heading,
   nextOffset,
   pageLinks,
   scopeBanner,
-  thawButton,
 } from "./parts.js";
 
 export const FREEZE_COLUMNS = [
@@ -25,7 +26,11 @@ export const FREEZE_COLUMNS = [
       !state.showsExactTimes && note(moment(freeze.until)),
     ],
   },
-  { title: "Actions", cell: thawButton, isNarrow: true },
+  {
+    title: "Actions",
+    cell: (freeze) => buttons(freezeButtons(freeze)),
+    isNarrow: true,
+  },
 ];
 
 export const freezesView = {

@@ -2,17 +2,18 @@
 
 import { listPermitted } from "../api.js";
 import { element, moment, note, table } from "../elements.js";
-import {
-  correctionText,
-  endText,
-  isFailure,
-  isTooLow,
-  resultKind,
-} from "../endings.js";
+import { correctionText, endText, isFailure, resultKind } from "../endings.js";
 import { badge } from "../icons.js";
 import { visible } from "../names.js";
 import { state } from "../state.js";
-import { age, count, membersText, seconds } from "../text.js";
+import {
+  age,
+  count,
+  counted,
+  lockDelayText,
+  membersText,
+  seconds,
+} from "../text.js";
 import { exactTime } from "../times.js";
 import { pastJob, urlNote, versionNote, versionText } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
@@ -20,7 +21,6 @@ import {
   clientLink,
   heading,
   keyLink,
-  mayBeCutOff,
   nextOffset,
   overdueText,
   pageLinks,
@@ -46,7 +46,10 @@ function runMark({ event, time, run }) {
 }
 
 /** Describes the latest run, which is the first of `runs`. Also mentions an earlier failure, and any corrections. */
-function resultCell(runs) {
+function resultCell({ runs, monitoring }) {
+  const kind = resultKind(runs[0].event);
+  // A success that is too long ago is no good news.
+  const isOutdated = kind === "good" && monitoring?.is_overdue;
   const failure = runs.find((run) => isFailure(run.event));
   const earlier =
     failure &&
@@ -59,7 +62,7 @@ function resultCell(runs) {
     ]);
   const corrections = runs.map(({ run }) => run.correction).filter(Boolean);
   return [
-    badge(resultKind(runs[0].event), endText(runs[0].event)),
+    badge(isOutdated ? "neutral" : kind, endText(runs[0].event)),
     versionNote(pastJob(runs[0])),
     note(membersText(runs[0].run.members)),
     earlier,
@@ -101,6 +104,7 @@ function presentCell({ key, now }, blockers) {
     return [
       badge("waiting", `waiting for ${age(seconds(waiter?.waited))}`),
       freeze && note("frozen", "frozen"),
+      note(lockDelayText(now)),
       waiter && versionNote(waiter),
     ];
   return [
@@ -111,6 +115,7 @@ function presentCell({ key, now }, blockers) {
     is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad"),
     versionNote(holder),
     blockerNote(blockers, key),
+    note(lockDelayText(now)),
     waiters_total > 0 && note(`${count(waiters_total)} waiting`),
   ];
 }
@@ -128,33 +133,20 @@ function jobClientCell({ now, runs, skips }) {
   );
 }
 
-const JOB_KEY_COLUMN = { title: "Key", cell: (job) => keyLink(job.key) };
-const LAST_RESULT_COLUMN = {
-  title: "Last result",
-  cell: ({ runs, skips }) => [
-    runs.length ? resultCell(runs) : note("no result yet"),
-    skipNotes(skips),
-  ],
-};
-const RUNS_COLUMN = {
-  title: "Runs, latest first",
-  cell: ({ runs }) => runs.map(runMark),
-};
-/** The columns for search results, which do not include a job's current state. */
-export const FOUND_JOB_COLUMNS = [
-  JOB_KEY_COLUMN,
-  LAST_RESULT_COLUMN,
-  RUNS_COLUMN,
-];
-
-const jobColumns = (blockers) => [
-  JOB_KEY_COLUMN,
+export const jobColumns = (blockers) => [
+  { title: "Key", cell: (job) => keyLink(job.key) },
   {
     title: "Now",
     cell: (job) => [overdueCell(job), presentCell(job, blockers)],
     isOptional: true,
   },
-  LAST_RESULT_COLUMN,
+  {
+    title: "Last result",
+    cell: (job) => [
+      job.runs.length ? resultCell(job) : note("no result yet"),
+      skipNotes(job.skips),
+    ],
+  },
   {
     title: "Last run",
     cell: ({ runs: [last] }) =>
@@ -162,78 +154,60 @@ const jobColumns = (blockers) => [
     isNarrow: true,
   },
   { title: "Client", cell: jobClientCell },
-  RUNS_COLUMN,
+  { title: "Runs, latest first", cell: ({ runs }) => runs.map(runMark) },
 ];
 
-/**
- * True if a job has had a miss since its last run. Misses are ignored while it is running, because other hosts can time
- * out while one of them runs it.
- */
-function hasMissed({ now, runs: [last], skips }) {
-  const miss = skips.find((past) => past.missed);
-  if (!miss || now?.holder) return false;
-  return !last || Date.parse(miss.time) > Date.parse(last.time);
-}
-
-/** True if a request was skipped for a sequence number that was too low since the job's last run. */
-function skipsNumbers({ runs: [last], skips }) {
-  const skip = skips.find(({ event }) => isTooLow(event));
-  return Date.parse(skip?.time) >= Date.parse(last?.time);
-}
-
-/** The groups by which jobs are sorted, most urgent first. A job belongs to the first group that it matches. */
-const JOB_GROUPS = [
-  (job) => job.monitoring?.is_overdue,
-  (job) => job.now?.is_unusual,
-  (job) => job.runs.length > 0 && isFailure(job.runs[0].event),
-  hasMissed,
-  skipsNumbers,
-  (job) => job.now,
-  () => true,
-];
-
-/** Returns each job once: those with a problem, then those that run or wait, and then the others. */
-function problemsFirst({ overdue, current, jobs, without_runs }) {
-  const byKey = new Map();
-  for (const job of [...overdue, ...current, ...jobs, ...without_runs])
-    byKey.set(job.key, { ...job, ...byKey.get(job.key) });
-  const group = (job) => JOB_GROUPS.findIndex((matches) => matches(job));
-  return [...byKey.values()].sort((a, b) => group(a) - group(b));
-}
-
-/** Names the lists that only the first page has, if the server may have truncated them. */
-function truncationText({ overdue, current, without_runs }) {
-  const kinds = [
-    mayBeCutOff(overdue) && "overdue jobs",
-    mayBeCutOff(current) && "running or waiting jobs",
-    mayBeCutOff(without_runs) && "jobs that have never run",
-  ].filter(Boolean);
-  return (
-    kinds.length > 0 &&
-    `This list may not show all ${kinds.join(", or all ")}. Filter by a longer prefix to see the others.`
+/** Says how many jobs there are, and which of them this page shows. The server lists those with a problem first. */
+function jobsSummary({ jobs, total, problems_total }, { filter, offset }) {
+  const first = Number(offset) + 1;
+  const range =
+    jobs.length > 0 &&
+    jobs.length < total &&
+    ` Showing ${count(first)} to ${count(first + jobs.length - 1)}.`;
+  return element(
+    "p",
+    { id: "summary", class: "muted" },
+    counted(total, "job"),
+    filter && ` matching “${filter}”`,
+    problems_total > 0 &&
+      `, starting with ${count(problems_total)} that may need attention`,
+    ".",
+    range,
   );
 }
 
+const filterField = ({ filter }) =>
+  element("input", {
+    id: "filter",
+    type: "search",
+    value: filter,
+    placeholder: "Filter by key",
+    "aria-label": "Filter jobs by key",
+    autocapitalize: "off",
+    spellcheck: "false",
+  });
+
+const noJobsText = () =>
+  element(
+    "p",
+    {},
+    "No runs have been recorded yet. The server records every run of ",
+    element("code", {}, "ticketlock lock KEY -- COMMAND"),
+    ".",
+  );
+
 export const jobsView = {
-  load: ({ prefix, offset }) => listPermitted("jobs", { prefix, offset }),
+  load: ({ prefix, filter, offset }) =>
+    listPermitted("jobs", { prefix, search: filter, offset }),
   loadExtra() {
-    const unusual = state.data.current.filter((job) => job.now?.is_unusual);
+    const unusual = state.data.jobs.filter((job) => job.now?.is_unusual);
     return loadBlockers(unusual.map((job) => job.key));
   },
   render: (data, place, blockers) => [
-    heading("Jobs", place),
+    heading("Jobs", place, filterField(place)),
     scopeBanner(data.scope),
-    table("Jobs", jobColumns(blockers), problemsFirst(data), {
-      hasTitle: false,
-      footer: truncationText(data),
-    }) ??
-      element(
-        "p",
-        {},
-        "No runs have been recorded yet. The server records every run of ",
-        element("code", {}, "ticketlock lock KEY -- COMMAND"),
-        ".",
-      ),
+    data.total > 0 || place.filter ? jobsSummary(data, place) : noJobsText(),
+    table("Jobs", jobColumns(blockers), data.jobs, { hasTitle: false }),
     pageLinks(place, nextOffset(place, data.jobs, data.total)),
   ],
 };

@@ -1,6 +1,7 @@
 // The view of one key: why requests are waiting, which version is live, its holders and waiters, and its history.
 
 import { call } from "../api.js";
+import { promotionFacts } from "../checks.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { shownKey } from "../names.js";
@@ -11,36 +12,33 @@ import {
   freezeText,
   isFree,
   isManual,
+  lockDelayText,
+  manualPurpose,
   membersText,
   modeText,
   obstacleText,
+  promotionText,
   seconds,
 } from "../text.js";
 import { endTime } from "../times.js";
 import { versionCell } from "../versions.js";
-import { awaitedKeys } from "./blockers.js";
+import { awaitedKeys, loadChain } from "./blockers.js";
 import { chain, holderButtons } from "./chain.js";
 import {
   buttons,
   clientLink,
   clientName,
+  freezeButtons,
   frozenKeys,
   heading,
   keyMode,
-  manualPurpose,
   overdueText,
-  thawButton,
+  revokeText,
   timeSince,
   unacknowledgedNote,
 } from "./parts.js";
 import { poolSection, poolSentence } from "./pools.js";
-import {
-  isDeployment,
-  liveRun,
-  recordTiles,
-  skipRules,
-  skipSentence,
-} from "./record.js";
+import { liveRun, recordTiles, skipRules, skipSentence } from "./record.js";
 import { timeline } from "./timeline.js";
 
 /** Returns one paragraph that says who blocks the key, since when, and whether that is normal. */
@@ -63,6 +61,7 @@ function verdict({ summary, lock, why, pool }) {
     ]);
   if (holder && !isManual(holder) && (!hasMember || is_unusual || isDeadlock))
     sentences.push(assessment(summary, isDeadlock));
+  if (holder) sentences.push(lockDelayText(summary));
   const awaited = awaitedKeys(why);
   if (awaited) sentences.push(["Its holder is waiting for ", awaited, "."]);
   if (waiter)
@@ -146,25 +145,16 @@ function processCell(client) {
 
 /** Returns the buttons for a holder or waiter. A manual hold gets a holder's buttons even while it is queued. */
 function actionButtons(lock, client) {
-  const { key, waiters, waiters_total, has_pool } = lock;
+  const { key, has_pool } = lock;
   if (client.fencing_token || isManual(client))
     return holderButtons(key, client);
-  const others = waiters.filter(
-    (waiter) => waiter !== client && !isManual(waiter),
-  );
-  // Tickets are numbered in the order of their requests, and can be too large for a Number.
-  const overtaken = others.filter(
-    (waiter) => BigInt(waiter.ticket) < BigInt(client.ticket),
-  );
+  const facts = promotionFacts(lock, client.ticket);
   return buttons(
     actionButton("promote", key, {
       ...client,
-      freeze: lock.freeze,
-      others,
-      overtaken,
-      unlisted: waiters_total - waiters.length,
+      ...facts,
       canKeep: !has_pool,
-      isHotfix: isDeployment(lock) && client.sequence == null,
+      isHotfix: facts.isDeployment && client.sequence == null,
     }),
     actionButton("cancel", key, client),
   );
@@ -212,23 +202,19 @@ function clientColumns(lock, title, length, details) {
 
 /** Returns a banner for each operator intervention: freezes, pending revokes and promotions. */
 function notices({ lock, revokes, freezes }) {
-  const asked = ({ fencing_token, by, left }) => {
+  const asked = (revoke) => {
     const holder = lock.holders.find(
-      (client) => client.fencing_token === fencing_token,
+      (client) => client.fencing_token === revoke.fencing_token,
     );
     const owner = holder ? holder.owner : "A holder";
     return element(
       "p",
       { class: "banner" },
-      `${owner} was asked by ${by || "an operator"} to release the lock, and will lose it in ${age(seconds(left))}.`,
+      `${owner} was ${revokeText(revoke)}.`,
     );
   };
-  const promoted = ({ owner, by, reason }) =>
-    element(
-      "p",
-      { class: "banner" },
-      `${owner} was promoted by ${by || "an operator"}: ${reason}`,
-    );
+  const promoted = (promotion) =>
+    element("p", { class: "banner" }, promotionText(promotion));
   const frozen = (freeze) => {
     const scope = freeze.is_exact
       ? "This key is"
@@ -238,7 +224,7 @@ function notices({ lock, revokes, freezes }) {
       { class: "banner frozen" },
       scope,
       ` frozen ${freezeText(freeze)} `,
-      thawButton(freeze),
+      freezeButtons(freeze),
     );
   };
   return [
@@ -256,17 +242,13 @@ const overdueBanner = (monitoring) =>
     `This job is overdue. ${overdueText(monitoring)}`,
   );
 
-function keyButtons({ key, holders, lock_delay_token, has_pool }, freezes) {
-  const hasOwnFreeze = freezes.some((freeze) => freeze.is_exact);
+function keyButtons({ key, holders, lock_delay_token, has_pool }) {
   return [
     lock_delay_token !== "0" &&
       actionButton("force-unlock", key, { fencing_token: lock_delay_token }),
     !holders.some(isManual) &&
       actionButton(has_pool ? "hold pool" : "hold", key),
-    actionButton("freeze", key, {
-      is_exact: true,
-      label: hasOwnFreeze && "Change freeze",
-    }),
+    actionButton("freeze", key, { is_exact: true }),
   ];
 }
 
@@ -284,7 +266,7 @@ export const keyView = {
     const { holders, has_pool } = report.lock;
     const [why, { pool }, { events, has_more }, { events: runs }, freezes] =
       await Promise.all([
-        holders.length > 0 && call("why", { key }),
+        holders.length > 0 && loadChain(key),
         has_pool && call("pool", { key }),
         call("history", { key }),
         call("history", { key, only_runs: true }),
@@ -310,11 +292,7 @@ export const keyView = {
       note(`ticket ${client.ticket}`),
     ];
     return [
-      heading(
-        shownKey(key),
-        { view: "locks", key },
-        keyButtons(lock, report.freezes),
-      ),
+      heading(shownKey(key), { view: "locks", key }, keyButtons(lock)),
       verdict(report),
       chain(why),
       notices(report),

@@ -12,6 +12,7 @@ import {
   counted,
   freezeText,
   isManual,
+  lockDelayText,
   obstacleText,
   scopeText,
   seconds,
@@ -19,16 +20,16 @@ import {
 import { versionNote } from "../versions.js";
 import { findings } from "./findings.js";
 import { FREEZE_COLUMNS } from "./freezes.js";
-import { FOUND_JOB_COLUMNS } from "./jobs.js";
+import { jobColumns } from "./jobs.js";
 import {
   clientLink,
   clientName,
+  freezeButtons,
   heading,
   keyLink,
   keyMode,
   pageLinks,
   scopeBanner,
-  thawButton,
   unacknowledgedNote,
 } from "./parts.js";
 
@@ -46,6 +47,7 @@ function holderCell(summary) {
     return [
       element("span", { class: "manual" }, clientName(holder.owner)),
       note(holder.metadata.reason),
+      lock_delay_left && note(lockDelayText(summary)),
     ];
   const { host, command } = holder.metadata;
   return [
@@ -55,6 +57,7 @@ function holderCell(summary) {
     command && note(command),
     versionNote(holder),
     unacknowledgedNote(holder),
+    lock_delay_left && note(lockDelayText(summary)),
   ];
 }
 
@@ -191,7 +194,7 @@ function otherMatches(data, { search }, past) {
       `Showing ${shown.length} of ${count(total)} matches. Type more of the name to find the others.`,
   });
   return [
-    table("Jobs", FOUND_JOB_COLUMNS, jobs, truncation(jobs, jobs_total)),
+    table("Jobs", jobColumns(), jobs, truncation(jobs, jobs_total)),
     table("Pools", keyColumns, pools, truncation(pools, pools_total)),
     table("Freezes", FREEZE_COLUMNS, freezes.filter(isMatch)),
     freezes_total > freezes.length &&
@@ -278,7 +281,7 @@ export const locksView = {
         "p",
         { class: "banner frozen" },
         `Frozen: ${scopeText(freeze.prefix)}, ${freezeText(freeze)} `,
-        thawButton(freeze),
+        freezeButtons(freeze),
       );
     return [
       heading(

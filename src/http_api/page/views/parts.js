@@ -3,13 +3,20 @@
 import { actionButton } from "../dialog.js";
 import { element, moment, note } from "../elements.js";
 import { shownKey } from "../names.js";
-import { homePrefix, link, rootPrefixes, splitOwner, state } from "../state.js";
+import {
+  homePrefix,
+  isOwn,
+  link,
+  rootPrefixes,
+  splitOwner,
+  state,
+} from "../state.js";
 import { age, count, modeText, scopeText, seconds } from "../text.js";
-import { endTime, timeText } from "../times.js";
+import { timeText } from "../times.js";
 
 /** The largest page offset that the server accepts. */
 const OFFSET_MAX = 10000;
-/** The server truncates the lists of the overview, and the additional lists of the jobs view, to this length. */
+/** The server truncates the lists of the overview to this length. */
 const ROWS_MAX = 50;
 
 export const mayBeCutOff = (rows) => rows.length >= ROWS_MAX;
@@ -167,10 +174,6 @@ export function overdueText({ last_success, success_within }) {
   return `${last}, but a successful run is expected every ${age(seconds(success_within))}.`;
 }
 
-/** Returns a manual hold's reason and end time. */
-export const manualPurpose = ({ metadata }) =>
-  `${metadata.reason}, until ${endTime(metadata.until)}`;
-
 /** Returns a link to the keys of a freeze. */
 export const frozenKeys = ({ prefix, is_exact }) =>
   is_exact
@@ -181,12 +184,21 @@ export const frozenKeys = ({ prefix, is_exact }) =>
         scopeText(prefix),
       );
 
-export const thawButton = (freeze) =>
-  actionButton("thaw", freeze.prefix, {
-    is_exact: freeze.is_exact,
-    title: freeze.prefix || "all keys",
-    present: freeze,
-  });
+/** Returns the buttons for one freeze. Anyone with the permission can thaw it, but only its operator can change it. */
+export function freezeButtons(freeze) {
+  const { prefix, is_exact, reason, by } = freeze;
+  const title = `${prefix || "all keys"}: ${reason}`;
+  const subject = { is_exact, title, freeze };
+  return [
+    isOwn(by) &&
+      actionButton("freeze", prefix, { ...subject, label: "Change freeze" }),
+    actionButton("thaw", prefix, subject),
+  ];
+}
+
+/** Says when a holder loses its lock. `revoke` is an entry of a key report's `revokes`. */
+export const revokeText = ({ by, left }) =>
+  `asked by ${by || "an operator"} to release the lock, and will lose it in ${age(seconds(left))}`;
 
 /** Says when the server withdraws a holder's grant. Returns nothing if the holder owes no acknowledgment. */
 export const unacknowledgedNote = ({ withdrawn_in }) =>

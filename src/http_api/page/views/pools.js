@@ -5,14 +5,20 @@ import { listedMembers } from "../checks.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge } from "../icons.js";
-import { count, freezeText, isFree, isManual, obstacleText } from "../text.js";
+import {
+  count,
+  freezeText,
+  isFree,
+  isManual,
+  manualPurpose,
+  obstacleText,
+} from "../text.js";
 import { versionNote } from "../versions.js";
 import {
   buttons,
   clientLink,
   heading,
   keyLink,
-  manualPurpose,
   nextOffset,
   pageLinks,
   scopeBanner,
@@ -31,11 +37,12 @@ function memberBadge({ holder, is_blocked, out }, pool) {
 }
 
 function memberState(member, pool) {
-  const { out, is_removed } = member;
+  const { out, is_blocked, is_removed } = member;
   const { kind, text } = memberBadge(member, pool);
   return [
     badge(kind, text),
     out && note(`by ${out.by || "an operator"}: ${out.message}`),
+    is_blocked && note("by its previous holder's lock delay"),
     is_removed && note("removed from the pool"),
   ];
 }
@@ -52,6 +59,8 @@ function memberColumns(pool) {
       !is_removed &&
         actionButton(out ? "pool put-back" : "pool take-out", pool.key, {
           member: name,
+          out,
+          pool,
         }),
     );
   return [
@@ -127,7 +136,7 @@ export function poolSection(pool, title, summary) {
       pool,
       members: editedMembers(pool),
     }),
-    actionButton("pool remove", key, { title: key }),
+    actionButton("pool remove", key, { title: key, pool }),
   );
   return element(
     "section",

@@ -12,6 +12,7 @@ import {
 import { isManual } from "../text.js";
 import {
   describe,
+  hasDeployments,
   pastJob,
   urlNote,
   versionParts,
@@ -28,11 +29,6 @@ export function skipSentence(jobs) {
   if (!skipped.length) return "";
   return `Requests with ${skipped.join(" or ")} are skipped.`;
 }
-
-/** True if the key's jobs have sequence numbers, so that each success replaces the previously deployed version. */
-export const isDeployment = ({ jobs, holders, waiters }) =>
-  Boolean(jobs?.highest) ||
-  [...holders, ...waiters].some((client) => client.sequence != null);
 
 /**
  * Returns the latest successful run that was not stopped, and whose job ID has not been forgotten. A rollback or hotfix
@@ -80,7 +76,7 @@ function unfinishedJob(success, { runs, events }) {
 
 /** Returns the run whose version is deployed, or nothing if that is not known. */
 export function liveRun(report) {
-  const success = isDeployment(report.lock) && latestSuccess(report.runs);
+  const success = hasDeployments(report.lock) && latestSuccess(report.runs);
   return success && !unfinishedJob(success, report) ? success : null;
 }
 
@@ -159,13 +155,13 @@ function successTile(report) {
   const { lock, runs } = report;
   const success = latestSuccess(runs);
   if (!success) return null;
-  const unfinished = isDeployment(lock) && unfinishedJob(success, report);
+  const unfinished = hasDeployments(lock) && unfinishedJob(success, report);
   if (unfinished) return incompleteTile(success, unfinished, runs);
 
   const [latest] = runs;
   const isOutOfOrder = lock.jobs?.highest && success.run.sequence == null;
   return jobTile(
-    isDeployment(lock) ? "Live" : "Latest success",
+    hasDeployments(lock) ? "Live" : "Latest success",
     pastJob(success),
     originNote(success),
     isOutOfOrder && outOfOrderNotes(success, runs, lock.jobs.highest),
@@ -252,7 +248,7 @@ export function recordTiles(report) {
   if (lock.has_pool) return null;
   const tiles = [
     successTile(report),
-    isDeployment(lock) && upcomingTiles(lock),
+    hasDeployments(lock) && upcomingTiles(lock),
     skipTile(lock, events),
   ].flat();
   return (
