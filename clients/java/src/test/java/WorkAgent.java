@@ -90,7 +90,7 @@ final class WorkAgent {
 
   private void execute(String[] command) {
     switch (command[0]) {
-      case "run", "many", "lead", "with" -> new WorkCall(command).start();
+      case "run", "many", "lead", "with", "using" -> new WorkCall(command).start();
       case "cancel" -> calls.get(command[1]).thread.interrupt();
       case "return", "fail", "succeed", "close_in" ->
           calls.get(command[1]).steps.add(new Step(command[0], null));
@@ -188,6 +188,11 @@ final class WorkAgent {
         case "with" ->
             chosen.withLock(
                 key, options().onLost(loss -> print("told")), lock -> work(List.of(lock)));
+        case "using" -> {
+          try (Lock lock = chosen.lock(key, options().onLost(loss -> print("told")))) {
+            work(List.of(lock));
+          }
+        }
         case "many" -> {
           List<String> keys = key.equals("-") ? List.of() : List.of(key.split(",", -1));
           chosen.runMany(keys, options(), timeout, locks -> work(locks.values()));

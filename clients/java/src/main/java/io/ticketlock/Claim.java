@@ -59,7 +59,7 @@ final class Claim implements Alarm.Watched {
   /** Set before the request is made if the observer has added metadata. Otherwise null. */
   LockRequest observedTerms;
 
-  /** Set once a block has been told that the client is closing. The claim still has its lock. */
+  /** Set once the holder has been told that the client is closing. The claim still has its lock. */
   volatile LockLostException closeNotice;
 
   /** True once the unlock has started or the claim has ended. */
@@ -179,9 +179,9 @@ final class Claim implements Alarm.Watched {
     return hold == null ? null : hold.observed;
   }
 
-  /** True if an {@code onLost} listener is cleaning up, but the block is still running. */
+  /** True if an {@code onLost} listener is cleaning up, but the holder is still running. */
   private boolean ignoresUnlock() {
-    return closeNotice != null && !isUnlockedByApplication;
+    return closeNotice != null && !isStopped && !isUnlockedByApplication;
   }
 
   /** Any thread may call this after the grant. */
@@ -499,7 +499,7 @@ final class Claim implements Alarm.Watched {
     }
   }
 
-  /** Reports the lock as lost to a block, which keeps it until it exits. */
+  /** Reports the lock as lost to its holder, which keeps it until it unlocks. */
   void announceClose(LockLostException notice) {
     closeNotice = notice;
     signalLoss(notice);

@@ -466,9 +466,13 @@ public final class Client implements AutoCloseable {
    *       {@link LockOptions#onLost} listener with reason {@code CLOSED}. If such a callback calls
    *       this method itself, the method returns without waiting for it, and it has the rest of the
    *       5 s to exit.
-   *   <li>For any other lock, the client first calls the {@link LockOptions#onLost} listener with
-   *       reason {@code CLOSED}. It waits up to 1 s for these listeners, and then releases the
-   *       locks.
+   *   <li>A lock from {@link #lock}, {@link #tryLock} or {@link #reentrantLock} is reported as lost
+   *       in the same way, and stays held until you unlock it, for example at the end of its {@code
+   *       try} block. If that takes more than 5 s, the client logs the key, and the lock expires
+   *       with its lease.
+   *   <li>Such a lock is released without an unlock only if the thread that acquired it calls this
+   *       method, has ended or is inside {@link System#exit}. The client first waits up to 1 s for
+   *       the {@link LockOptions#onLost} listeners.
    * </ul>
    */
   @Override

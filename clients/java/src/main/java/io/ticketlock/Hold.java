@@ -6,6 +6,7 @@ import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Outcome;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 
 /**
  * A ticket and the claims that share it: a thread's original request and its re-entries. Its
@@ -181,11 +182,13 @@ final class Hold implements Ticket.Recipient {
   }
 
   /**
-   * Tells the claims that the client is closing, without releasing the lock. A {@link Run} or a
-   * block that holds the lock is told to stop but keeps its claim; all other claims end. Returns
-   * true if an {@code onLost} listener will be called.
+   * Tells the claims that the client is closing, without releasing the lock. Code that may still be
+   * running under the lock is told to stop but keeps its claim; all other claims end. Returns true
+   * if an {@code onLost} listener will be called.
+   *
+   * @param finished the threads that will never run application code again
    */
-  boolean announceClose() {
+  boolean announceClose(Set<Thread> finished) {
     boolean isTold = false;
     for (Claim claim : claims) {
       if (ticket.phase != Phase.HELD) {
@@ -193,8 +196,7 @@ final class Hold implements Ticket.Recipient {
       } else if (claim.listener != null) {
         claim.listener.onClosing();
       } else {
-        // A block that has called System.exit never continues, so there is nothing to wait for.
-        if (claim.isForBlock && !JvmShutdown.isExiting(place.thread())) {
+        if (isInUse(claim, finished)) {
           claim.announceClose(closedLoss());
         } else {
           claim.end(closedLoss(), null);
@@ -206,13 +208,41 @@ final class Hold implements Ticket.Recipient {
     return isTold;
   }
 
+  /** Ends the claims that {@link #announceClose} has kept, if they are no longer in use. */
+  void endUnusedClaims(Set<Thread> finished) {
+    for (Claim claim : claims) {
+      if (claim.closeNotice != null && !isInUse(claim, finished)) {
+        claim.end(closedLoss(), null);
+      }
+    }
+    claims.removeIf(claim -> claim.isStopped);
+  }
+
+  /**
+   * The client cannot see a {@code try} block, so it assumes that the acquiring thread uses a lock
+   * until it unlocks, closes the client itself, or has finished.
+   */
+  private boolean isInUse(Claim claim, Set<Thread> finished) {
+    if (finished.contains(place.thread())) {
+      return false;
+    }
+    return claim.isForBlock || !sessions.closers.contains(place.thread());
+  }
+
   /** True if a block of this thread holds the lock. */
   boolean isHeldByBlockOf(Thread thread) {
     return place.thread() == thread && claims.stream().anyMatch(claim -> claim.isForBlock);
   }
 
-  /** Lets the lease expire, because the callback is still running when closing times out. */
+  /** Lets the lease expire, because the lock is still in use when closing times out. */
   void abandon() {
+    sessions.log.warn(
+        "thread \""
+            + place.thread().getName()
+            + "\" still holds lock "
+            + place.key()
+            + " after the client was closed; the lock will be released when its lease expires."
+            + " Unlock it before you close the client");
     connection.session.detach(ticket);
     end(closedLoss(), null);
   }

@@ -236,7 +236,7 @@ public final class LockOptions {
 
   /**
    * Sets a listener that is called when the lock is lost. It is also called with reason {@code
-   * CLOSED} before {@link Client#close} releases the lock.
+   * CLOSED} when the client is closed, before it releases the lock.
    *
    * <p>All listeners of a client share one thread. A listener that blocks, even just to acquire its
    * lock again, delays {@code onLost} for all of the client's locks. It does not delay the

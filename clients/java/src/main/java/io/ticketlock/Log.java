@@ -6,6 +6,7 @@ import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.logging.Logger;
 
 /**
  * The log for a client's own threads, which must not wait for a blocked log handler. A separate
@@ -101,5 +102,9 @@ final class Log {
 
   private static void write(String text) {
     Settings.LOG.log(System.Logger.Level.WARNING, text);
+    // The shutdown hook of java.util.logging removes its handlers while other hooks still run.
+    if (JvmShutdown.hasBegun() && Logger.getLogger("").getHandlers().length == 0) {
+      System.err.println("WARNING: io.ticketlock: " + text);
+    }
   }
 }

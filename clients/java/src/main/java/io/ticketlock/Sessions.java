@@ -16,6 +16,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
+import java.util.stream.Collectors;
 
 /**
  * A client's sessions and locks. Confined to the {@link Loop} thread; other threads go through
@@ -23,13 +24,16 @@ import java.util.function.Consumer;
  */
 final class Sessions {
   /**
-   * The maximum time that closing waits for {@code onLost} listeners, for the callback of each
-   * {@link Run} and block, and for unlocks.
+   * The maximum time that closing waits for {@code onLost} listeners, for code that runs under a
+   * lock, and for unlocks.
    */
   private static final long CLOSE_NANOS = TimeUnit.SECONDS.toNanos(5);
 
   /** The part of {@link #CLOSE_NANOS} that {@code onLost} listeners may use. */
   private static final long CALLBACK_NANOS = TimeUnit.SECONDS.toNanos(1);
+
+  /** How often closing checks whether a thread has finished without unlocking. */
+  private static final long THREAD_CHECK_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
 
   private static final String CLOSED_TEXT = "the client is closed";
 
@@ -58,10 +62,10 @@ final class Sessions {
   /** Completed when the client has finished closing. */
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
 
-  /** The threads that have closed the client from inside a block, and must not wait for it. */
-  private final Set<Thread> closingBlocks = new HashSet<>();
+  /** The threads that have called {@link Client#close}, which must not wait for their own locks. */
+  final Set<Thread> closers = new HashSet<>();
 
-  /** Completed when closing has nothing left to wait for but the {@link #closingBlocks}. */
+  /** Completed when closing has nothing left to wait for but the blocks of the {@link #closers}. */
   private final CompletableFuture<Void> closedExceptBlocks = new CompletableFuture<>();
 
   /** True once the client starts closing and rejects new requests. Any thread may read it. */
@@ -214,45 +218,68 @@ final class Sessions {
 
   /**
    * Starts closing the client. Notifies the holders, and releases their locks once the {@code
-   * onLost} listeners have returned or {@link #CALLBACK_NANOS} has passed. A {@link Run} or a block
-   * releases its own locks when its callback exits. The connections are closed last. Returns what
-   * the caller must wait for.
+   * onLost} listeners have returned or {@link #CALLBACK_NANOS} has passed. A lock that is in use
+   * stays held until its holder unlocks it. The connections are closed last. Returns what the
+   * caller must wait for.
    */
   CompletableFuture<Void> close(Thread caller) {
+    closers.add(caller);
     if (!isClosing) {
       isClosing = true;
       closing.countDown();
       for (Connection connection : connections) {
         connection.session.stopAnsweringTurnNotices();
       }
+      Set<Thread> finished = findFinishedHolders();
       boolean hasTold = false;
       for (Hold hold : List.copyOf(holds)) {
-        hasTold |= hold.announceClose();
+        hasTold |= hold.announceClose(finished);
       }
       loop.postLater(CLOSE_NANOS, this::finish);
       if (hasTold) {
-        callbacks.run(() -> loop.post(this::releaseAll));
-        loop.postLater(CALLBACK_NANOS, this::releaseAll);
+        callbacks.run(() -> loop.post(this::startReleasing));
+        loop.postLater(CALLBACK_NANOS, this::startReleasing);
       } else {
-        releaseAll();
+        startReleasing();
       }
     }
 
-    if (holds.stream().anyMatch(hold -> hold.isHeldByBlockOf(caller))) {
-      closingBlocks.add(caller);
-      return closedExceptBlocks;
-    }
-    return closed;
+    boolean isInBlock = holds.stream().anyMatch(hold -> hold.isHeldByBlockOf(caller));
+    return isInBlock ? closedExceptBlocks : closed;
+  }
+
+  /** Returns the threads with locks that have ended or are inside {@link System#exit}. */
+  private Set<Thread> findFinishedHolders() {
+    return holds.stream()
+        .map(hold -> hold.place.thread())
+        .distinct()
+        .filter(thread -> !thread.isAlive() || JvmShutdown.isExiting(thread))
+        .collect(Collectors.toSet());
   }
 
   private boolean startSignalThreads() {
     return callbacks.start() && senders.start() && SpareLogThread.retain(log);
   }
 
-  private void releaseAll() {
-    isReleasing = true;
+  private void startReleasing() {
+    if (!isReleasing) {
+      isReleasing = true;
+      keepReleasing();
+    }
+  }
+
+  /** Polls, because nothing reports that a thread has ended or has called {@link System#exit}. */
+  private void keepReleasing() {
+    if (!closed.isDone()) {
+      releaseUnused();
+      loop.postLater(THREAD_CHECK_NANOS, this::keepReleasing);
+    }
+  }
+
+  private void releaseUnused() {
+    Set<Thread> finished = findFinishedHolders();
     for (Hold hold : List.copyOf(holds)) {
-      // Any remaining claim belongs to a callback, which releases the lock when it exits.
+      hold.endUnusedClaims(finished);
       if (hold.claims.isEmpty()) {
         hold.release(null);
       }
@@ -265,7 +292,7 @@ final class Sessions {
       deadline = Math.min(deadline, connections.get(index).step());
     }
     if (isReleasing
-        && holds.stream().allMatch(hold -> closingBlocks.contains(hold.place.thread()))
+        && holds.stream().allMatch(hold -> closers.contains(hold.place.thread()))
         && connections.stream().noneMatch(connection -> connection.session.hasUnlocks())) {
       if (holds.isEmpty()) {
         finish();
@@ -278,7 +305,7 @@ final class Sessions {
 
   private void finish() {
     if (!closed.isDone()) {
-      releaseAll();
+      releaseUnused();
       List.copyOf(holds).forEach(Hold::abandon);
       if (connections.stream().anyMatch(connection -> connection.session.hasUnlocks())) {
         log.warn(

@@ -9,10 +9,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** Goal: closing the client tells a {@link Client#withLock} callback, but leaves it its lock. */
+/** Goal: closing the client tells the code that runs under a lock, but leaves it its lock. */
 class BlocksIT extends WithServers {
   private String address;
   private Client client;
@@ -28,7 +30,7 @@ class BlocksIT extends WithServers {
 
   @Test
   void aJobKeepsItsLockUntilItReturnsAndRunsAgain() throws Exception {
-    client.lock("bare");
+    inThread(() -> client.lock("bare")).get();
     CompletableFuture<Lock> held = new CompletableFuture<>();
     CompletableFuture<String> told = new CompletableFuture<>();
     LockOptions options =
@@ -67,11 +69,70 @@ class BlocksIT extends WithServers {
   }
 
   @Test
-  void aShutdownHookReleasesTheLockOfABlockThatExits() throws Exception {
+  void aReentrantLockStaysHeldUntilItsThreadUnlocks() throws Exception {
+    CompletableFuture<String> told = new CompletableFuture<>();
+    ReentrantKeyLock lock =
+        client.reentrantLock("k", new LockOptions().onLost(loss -> told.complete(loss.reason())));
+    lock.lock();
+    inThread(() -> client.lock("bare")).get();
+    Future<?> closing = inThread(Executors.callable(client::close));
+    assertEquals("CLOSED", told.get());
+    other.lock("bare");
+    assertNull(other.tryLock("k"));
+
+    assertFails("CLOSED", lock::unlock);
+    closing.get();
+    assertNotNull(other.tryLock("k"));
+  }
+
+  @Test
+  void aLockIsReleasedIfItsThreadEndsDuringTheClose() throws Exception {
+    CompletableFuture<Lock> held = new CompletableFuture<>();
+    CompletableFuture<Object> told = new CompletableFuture<>();
+    inThread(() -> {
+      held.complete(client.lock("k", new LockOptions().onLost(told::complete)));
+      return told.get();
+    });
+    held.get();
+    client.close();
+    assertNotNull(other.tryLock("k"));
+  }
+
+  @Test
+  void aThreadThatJoinsTheCloseReleasesItsOwnLock() throws Exception {
+    CompletableFuture<Object> told = new CompletableFuture<>();
+    client.lock("k", new LockOptions().onLost(told::complete));
+    inThread(Executors.callable(client::close));
+    told.get();
+    client.close();
+    assertNotNull(other.tryLock("k"));
+  }
+
+  @Test
+  void aShutdownHookReleasesTheLocksOfAThreadThatExits() throws Exception {
+    assertEquals(0, launch(Exiting.class).waitFor());
+    assertNotNull(other.tryLock("k"));
+    assertNotNull(other.tryLock("scoped"));
+  }
+
+  @Test
+  void aShutdownHookNamesTheLockThatItLeavesToExpire() throws Exception {
+    Process program = launch(Lifelong.class);
+    assertEquals("held", program.inputReader().readLine());
+    program.toHandle().destroy();
+    String log = program.errorReader().readAllAsString();
+    assertTrue(log.contains("thread \"main\" still holds lock lifelong"), log);
+    assertNull(other.tryLock("lifelong"));
+  }
+
+  private Process launch(Class<?> program) throws IOException {
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     String path = System.getProperty("java.class.path");
-    run(java, "-XX:TieredStopAtLevel=1", "-cp", path, Exiting.class.getName(), address);
-    assertNotNull(other.tryLock("k"));
+    Process process =
+        new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", path, program.getName(), address)
+            .start();
+    closedLater(process::destroyForcibly);
+    return process;
   }
 
   private static LockOptions job() {
@@ -82,7 +143,19 @@ class BlocksIT extends WithServers {
     public static void main(String[] arguments) throws InterruptedException {
       Client client = new Client(arguments[0]);
       Runtime.getRuntime().addShutdownHook(new Thread(client::close));
-      client.runWithLock("k", lock -> System.exit(0));
+      try (Lock scoped = client.lock("scoped")) {
+        client.runWithLock("k", lock -> System.exit(0));
+      }
+    }
+  }
+
+  static final class Lifelong {
+    public static void main(String[] arguments) throws InterruptedException {
+      Client client = new Client(arguments[0]);
+      Runtime.getRuntime().addShutdownHook(new Thread(client::close));
+      client.lock("lifelong");
+      System.out.println("held");
+      Thread.currentThread().join();
     }
   }
 }
