@@ -19,7 +19,7 @@
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
     <ticketlock.output>${project.basedir}/target</ticketlock.output>
     <grpc.version>1.85.1</grpc.version>
-    <!-- Code of this version also works with the library versions 4.x, which applications may need. -->
+    <!-- Generated code rejects an older runtime, and frameworks such as Spring Boot pin theirs. -->
     <protoc.version>3.25.8</protoc.version>
   </properties>
 
@@ -38,6 +38,12 @@
       <groupId>io.grpc</groupId>
       <artifactId>grpc-netty-shaded</artifactId>
       <version>${grpc.version}</version>
+    </dependency>
+    <!-- gRPC depends on version 3, for which the JVM prints warnings about sun.misc.Unsafe. -->
+    <dependency>
+      <groupId>com.google.protobuf</groupId>
+      <artifactId>protobuf-java</artifactId>
+      <version>4.37.1</version>
     </dependency>
     <!-- Reads invitations. gRPC also depends on it, but only at runtime. -->
     <dependency>
@@ -102,7 +108,8 @@
         <configuration>
           <proc>none</proc>
           <compilerArgs>
-            <arg>-Xlint:all,-serial,-classfile,-options,-try</arg>
+            <!-- Protobuf 4 deprecates the base classes of the generated code. -->
+            <arg>-Xlint:all,-deprecation,-serial,-classfile,-options,-try</arg>
           </compilerArgs>
         </configuration>
       </plugin>

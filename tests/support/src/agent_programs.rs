@@ -100,7 +100,8 @@ pub fn java(program: &Path) -> Command {
 pub(crate) fn java_with(options: &Path, program: &Path) -> Command {
     let mut command = isolated("java");
     command.arg("-XX:ActiveProcessorCount=8");
-    // The flags of the README. Without them, the JVM's own warnings would block at startup on a full standard error.
+    // Without these flags, the JVM's own warnings would block at startup on a full standard error. Only the client of
+    // 0.13.0 needs the second one.
     command.args([
         "--enable-native-access=ALL-UNNAMED",
         "--sun-misc-unsafe-memory-access=allow",

@@ -92,7 +92,7 @@ final class WorkAgent {
     switch (command[0]) {
       case "run", "many", "lead", "with", "using" -> new WorkCall(command).start();
       case "cancel" -> calls.get(command[1]).thread.interrupt();
-      case "return", "fail", "succeed", "close_in" ->
+      case "return", "fail", "abort", "succeed", "close_in" ->
           calls.get(command[1]).steps.add(new Step(command[0], null));
       case "close" -> new Thread(this::close).start();
       default -> throw new IllegalArgumentException("unknown command " + command[0]);
@@ -131,7 +131,8 @@ final class WorkAgent {
   }
 
   /**
-   * What the work does next: "return", "fail", "succeed", "close_in", or "call" with a nested call.
+   * What the work does next: "return", "fail", "abort", "succeed", "close_in", or "call" with a
+   * nested call.
    */
   private record Step(String action, WorkCall nested) {}
 
@@ -243,6 +244,9 @@ final class WorkAgent {
         }
         if (step.action().equals("fail")) {
           throw new IOException("the work has failed");
+        }
+        if (step.action().equals("abort")) {
+          throw new InterruptedException();
         }
         if (step.action().equals("succeed")) {
           locks.iterator().next().unlock(true, "");

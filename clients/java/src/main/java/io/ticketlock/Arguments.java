@@ -8,6 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.TreeMap;
+import java.util.regex.Pattern;
 
 /**
  * Validates the application's arguments. Each error names the offending option. Ranges that depend
@@ -19,6 +20,13 @@ final class Arguments {
    * ChronoUnit.FOREVER.getDuration()}, or as {@code Long.MAX_VALUE} of some unit.
    */
   private static final Duration ENDLESS = Duration.ofDays(100 * 365);
+
+  /**
+   * A job ID that a shell, a template engine or {@code strftime} should have expanded. Before a
+   * hexadecimal digit, {@code %F} is percent-encoding.
+   */
+  private static final Pattern TEMPLATE =
+      Pattern.compile("\\$\\(date|\\$\\{.*}|\\{\\{.*}}|%Y|%F(?![0-9A-Fa-f])|^\\{[A-Za-z_]\\w*}$");
 
   private static final int ONCE_BYTES_MAX = 128;
   private static final long SEQUENCE_MAX = (1L << 53) - 1;
@@ -59,13 +67,12 @@ final class Arguments {
               + id
               + "\"");
     }
-    if (id.contains("$(") || id.contains("%F")) {
-      Settings.LOG.log(
-          System.Logger.Level.WARNING,
+    if (TEMPLATE.matcher(id).find()) {
+      throw new IllegalArgumentException(
           "once: the ID \""
               + id
-              + "\" looks like an unexpanded template, so the job will be skipped after its first"
-              + " success; pass the actual date");
+              + "\" is an unexpanded template, so the job would be skipped forever after its first"
+              + " success; pass the actual value, such as LocalDate.now().toString()");
     }
     return id;
   }

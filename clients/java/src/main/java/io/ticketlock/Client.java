@@ -331,6 +331,10 @@ public final class Client implements AutoCloseable {
    * callback throws, you get that exception instead, with the loss attached as a suppressed
    * exception.
    *
+   * <p>If the callback ends with an interrupt, the call waits only 250 ms for a server to
+   * acknowledge the unlock. The unlock continues in the background, and delays the JVM's exit by up
+   * to 5 s.
+   *
    * <p>{@link #close} sets {@link Lock#isStopRequested}, and waits up to 5 s for the callback. The
    * unlock then reports failure, unless the callback has called {@link Lock#unlock(boolean,
    * String)}.
@@ -349,14 +353,16 @@ public final class Client implements AutoCloseable {
     try {
       result = lock.runBlock(work);
     } catch (Throwable error) {
+      boolean isCancelled =
+          Thread.currentThread().isInterrupted() || Interrupter.wrapsInterrupt(error);
       try {
-        lock.endWork(Messages.FAILURE);
+        lock.endWork(Messages.FAILURE, isCancelled);
       } catch (TicketlockException loss) {
         error.addSuppressed(loss);
       }
       throw error;
     }
-    lock.endWork(Messages.SUCCESS);
+    lock.endWork(Messages.SUCCESS, Thread.currentThread().isInterrupted());
     return result;
   }
 

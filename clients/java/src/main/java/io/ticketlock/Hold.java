@@ -244,7 +244,8 @@ final class Hold implements Ticket.Recipient {
             + " after the client was closed; the lock will be released when its lease expires."
             + " Unlock it before you close the client");
     connection.session.detach(ticket);
-    end(closedLoss(), null);
+    LockLostException abandonment = closedLoss();
+    end(abandonment, abandonment);
   }
 
   private LockLostException closedLoss() {

@@ -231,7 +231,7 @@ final class Interrupter {
     return wrapsInterrupt(error);
   }
 
-  private static boolean wrapsInterrupt(Throwable error) {
+  static boolean wrapsInterrupt(Throwable error) {
     return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
         .limit(CAUSES_MAX)
         .anyMatch(InterruptedException.class::isInstance);

@@ -3,7 +3,7 @@ package io.ticketlock;
 import java.util.stream.Stream;
 
 /**
- * Detects that the JVM is shutting down. It registers no shutdown hook, which would keep the
+ * Detects that the JVM is shutting down. It uses no shutdown hook, which would keep the
  * application's class loader alive and could start later than the application's own hooks.
  */
 final class JvmShutdown {

@@ -209,13 +209,13 @@ public final class Lock implements AutoCloseable {
    */
   @Override
   public void close() {
-    close(null);
+    close(null, false);
   }
 
   /** Throws unless the lock is still held, and then also releases it. */
   void requireHeld() {
     if (!isHeld()) {
-      endWork(Messages.FAILURE);
+      endWork(Messages.FAILURE, false);
       throw ticket.loss("EXPIRED");
     }
   }
@@ -232,39 +232,64 @@ public final class Lock implements AutoCloseable {
 
   /**
    * Releases the lock at the end of a critical section that relied on it. Unlike {@link #close()},
-   * this also throws if the client was closed during the critical section.
+   * this also throws if the client was closed during the critical section. After a cancellation, it
+   * waits only briefly for the server, unless it has a job's success to record.
    */
-  void endWork(Outcome outcome) {
+  void endWork(Outcome outcome, boolean isCancelled) {
     LockLostException notice = claim.closeNotice;
     if (notice != null && !claim.hasJobSucceeded()) {
       // The block was told to stop, so it may not have finished.
-      close(Messages.FAILURE);
+      close(Messages.FAILURE, isCancelled);
       throw notice.copy();
     }
 
-    close(outcome);
+    close(outcome, isCancelled);
     if (claim.reason != null) {
       throw claim.reason.copy();
     }
   }
 
-  private void close(Outcome outcome) {
+  private void close(Outcome outcome, boolean isCancelled) {
+    boolean isJobSuccess = Messages.isJobSuccess(ticket.terms, outcome);
     try {
-      finish(outcome);
+      if (isCancelled && !isJobSuccess) {
+        finishBriefly(outcome);
+      } else {
+        finish(outcome);
+      }
     } catch (UnavailableException error) {
-      if (Messages.isJobSuccess(ticket.terms, outcome)) {
+      if (isJobSuccess) {
         throw error;
       }
       Settings.LOG.log(System.Logger.Level.WARNING, error.getMessage());
     }
   }
 
+  /** Unlocks, and leaves the unlock in the background unless a server answers it promptly. */
+  private void finishBriefly(Outcome outcome) {
+    CompletableFuture<Boolean> unlock = startUnlock(outcome);
+    long deadline = Clock.now() + Run.UNLOCK_WAIT_NANOS;
+    boolean isAnswered = Waits.awaitUninterruptibly(Waits.completionOf(unlock), deadline);
+    claim.reportEnd();
+    if (isAnswered) {
+      Sessions.join(unlock);
+    } else {
+      ExitWait.add(unlock);
+    }
+  }
+
+  private CompletableFuture<Boolean> startUnlock(Outcome outcome) {
+    claim.noteUnlock(outcome);
+    CompletableFuture<Boolean> unlock = new CompletableFuture<>();
+    claim.sessions.loop.post(() -> claim.unlock(outcome, unlock));
+    return unlock;
+  }
+
   /** Unlocks, and returns true if this call released the lock. */
   private boolean finish(Outcome outcome) {
-    claim.noteUnlock(outcome);
     boolean isFirst;
     try {
-      isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
+      isFirst = Sessions.join(startUnlock(outcome));
     } finally {
       claim.reportEnd();
     }

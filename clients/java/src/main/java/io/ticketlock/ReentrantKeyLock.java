@@ -111,7 +111,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     if (own.isEmpty()) {
       entries.remove(holder);
     }
-    latest.endWork(null);
+    latest.endWork(null, false);
   }
 
   /** Always throws {@link UnsupportedOperationException}: Ticketlock has no condition variables. */

@@ -1,7 +1,10 @@
 package io.ticketlock;
 
 import com.google.protobuf.ByteString;
+import java.nio.ByteBuffer;
 import java.security.SecureRandom;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 
 /**
  * Generates secret, random request IDs. Random bytes are read in bulk, because each read takes a
@@ -16,9 +19,9 @@ final class RequestIds {
 
   /** Returns a new ID without using the buffer. Unlike {@link #next}, this is thread-safe. */
   static ByteString single() {
-    byte[] id = new byte[ID_BYTES];
-    new SecureRandom().nextBytes(id);
-    return ByteString.copyFrom(id);
+    byte[] bytes = new byte[ID_BYTES];
+    new SecureRandom().nextBytes(bytes);
+    return mixWithClocks(ByteBuffer.wrap(bytes));
   }
 
   ByteString next() {
@@ -27,6 +30,18 @@ final class RequestIds {
       used = 0;
     }
     used += ID_BYTES;
-    return ByteString.copyFrom(buffer, used - ID_BYTES, ID_BYTES);
+    return mixWithClocks(ByteBuffer.wrap(buffer, used - ID_BYTES, ID_BYTES));
+  }
+
+  /**
+   * Copies of a memory snapshot, as in AWS Lambda SnapStart, start with the same random bytes. With
+   * the same ID, they would share one lock and one fencing token.
+   */
+  private static ByteString mixWithClocks(ByteBuffer randomBytes) {
+    long wallNanos = Instant.EPOCH.until(Instant.now(), ChronoUnit.NANOS);
+    ByteBuffer id = ByteBuffer.allocate(ID_BYTES);
+    id.putLong(randomBytes.getLong() ^ wallNanos);
+    id.putLong(randomBytes.getLong() ^ System.nanoTime());
+    return ByteString.copyFrom(id.flip());
   }
 }

@@ -24,7 +24,7 @@ final class Run {
    * How long to still wait for the unlocks once the call has been cancelled, has timed out, or has
    * lost or failed to acquire a lock.
    */
-  private static final long UNLOCK_WAIT_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
+  static final long UNLOCK_WAIT_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
 
   private final Sessions sessions;
   private final LockOptions options;
@@ -302,7 +302,11 @@ final class Run {
     CompletableFuture<?> all = unlocks.length == 1 ? unlocks[0] : CompletableFuture.allOf(unlocks);
 
     if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
-      awaitUnlocks(all, Clock.now() + UNLOCK_WAIT_NANOS);
+      boolean isAnswered = awaitUnlocks(all, Clock.now() + UNLOCK_WAIT_NANOS);
+      // Without an outcome, the callback never started.
+      if (!isAnswered && outcome != null) {
+        ExitWait.add(all);
+      }
     }
     claims.forEach(Claim::reportEnd);
   }

@@ -244,8 +244,15 @@ final class Sessions {
       }
     }
 
-    boolean isInBlock = holds.stream().anyMatch(hold -> hold.isHeldByBlockOf(caller));
-    return isInBlock ? closedExceptBlocks : closed;
+    List<Hold> ownBlocks = holds.stream().filter(hold -> hold.isHeldByBlockOf(caller)).toList();
+    for (Hold hold : ownBlocks) {
+      log.warn(
+          "the client was closed inside the callback of lock "
+              + hold.place.key()
+              + "; if the JVM exits before that callback does, the lock stays held until its lease"
+              + " expires");
+    }
+    return ownBlocks.isEmpty() ? closed : closedExceptBlocks;
   }
 
   /** Returns the threads with locks that have ended or are inside {@link System#exit}. */

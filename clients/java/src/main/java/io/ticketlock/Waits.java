@@ -73,7 +73,7 @@ final class Waits {
     return latch.getCount() == 0;
   }
 
-  private static CountDownLatch completionOf(CompletableFuture<?> future) {
+  static CountDownLatch completionOf(CompletableFuture<?> future) {
     CountDownLatch done = new CountDownLatch(1);
     future.whenComplete((value, error) -> done.countDown());
     return done;

@@ -1,20 +1,29 @@
 package io.ticketlock;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** Goal: closing the client tells the code that runs under a lock, but leaves it its lock. */
+/**
+ * Goal: closing the client tells the code that runs under a lock, but leaves it its lock, and an
+ * exit leaves no lock behind without a word.
+ */
 class BlocksIT extends WithServers {
   private String address;
   private Client client;
@@ -125,12 +134,34 @@ class BlocksIT extends WithServers {
     assertNull(other.tryLock("lifelong"));
   }
 
-  private Process launch(Class<?> program) throws IOException {
+  @Test
+  void theExitWaitsForTheUnlockOfAnInterruptedCallback() throws Exception {
+    for (String end : List.of("return", "hook")) {
+      String store = "--store file:" + end;
+      Server server = serve(store);
+      address = server.address();
+      Process program = launch(Interrupted.class, end);
+      assertEquals("held", program.inputReader().readLine());
+      server.kill();
+      program.getOutputStream().close();
+      assertEquals("interrupted", program.inputReader().readLine());
+
+      // A JVM that does not wait has exited by now.
+      assertFalse(program.waitFor(1, TimeUnit.SECONDS));
+      serve(store + " --listen " + address);
+      program.waitFor();
+      assertNotNull(connect(address).tryLock("k"));
+    }
+  }
+
+  private Process launch(Class<?> program, String... arguments) throws IOException {
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     String path = System.getProperty("java.class.path");
-    Process process =
-        new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", path, program.getName(), address)
-            .start();
+    List<String> command =
+        new ArrayList<>(
+            List.of(java, "-XX:TieredStopAtLevel=1", "-cp", path, program.getName(), address));
+    command.addAll(List.of(arguments));
+    Process process = new ProcessBuilder(command).start();
     closedLater(process::destroyForcibly);
     return process;
   }
@@ -146,6 +177,36 @@ class BlocksIT extends WithServers {
       try (Lock scoped = client.lock("scoped")) {
         client.runWithLock("k", lock -> System.exit(0));
       }
+    }
+  }
+
+  /** Interrupts its callback when standard input ends, either itself or in a shutdown hook. */
+  static final class Interrupted {
+    public static void main(String[] arguments) throws Exception {
+      Client client = new Client(arguments[0]);
+      Thread worker = Thread.ofVirtual().start(() -> work(client));
+      System.in.read();
+      Runnable stop =
+          () -> {
+            worker.interrupt();
+            System.out.println("interrupted");
+            assertDoesNotThrow(() -> worker.join());
+          };
+      if (arguments[1].equals("hook")) {
+        Runtime.getRuntime().addShutdownHook(new Thread(stop));
+      } else {
+        stop.run();
+      }
+    }
+
+    private static void work(Client client) {
+      Client.Task<InterruptedException> task =
+          lock -> {
+            System.out.println("held");
+            Thread.currentThread().join();
+          };
+      LockOptions options = new LockOptions().ttl(Duration.ofMinutes(10));
+      assertThrows(InterruptedException.class, () -> client.runWithLock("k", options, task));
     }
   }
 

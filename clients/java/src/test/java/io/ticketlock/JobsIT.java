@@ -63,16 +63,6 @@ class JobsIT extends WithServers {
   }
 
   @Test
-  void anUnexpandedIdWorksWithAWarning() throws Exception {
-    Client client = connect(serve("").address());
-    for (String id : List.of("$(date)", "day-%F")) {
-      var warned = warning(id + "\" looks like an unexpanded template");
-      client.lock("k", new LockOptions().once(id)).unlock();
-      assertTrue(warned.isDone());
-    }
-  }
-
-  @Test
   void anUnconfirmedSuccessIsAnError() throws Exception {
     Server server = serve("");
     Client closed = connect(server.address());
