@@ -26,7 +26,7 @@ const duration = converted(
 const timestamp = duration;
 /** A Protobuf map, which is encoded as a list of entries. */
 const entries = repeated(message({ key: [1, text], value: [2, text] }));
-const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS", "EXCLUSIVE_JOB");
+const mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS");
 const lostReason = enumeration(
   "EXPIRED",
   "DISCONNECTED",
@@ -319,9 +319,14 @@ export type SessionRequest = ValueOf<typeof sessionRequest>;
 export type SessionEvent = ValueOf<typeof sessionEvent>;
 export type SessionResponse = ValueOf<typeof sessionResponse>;
 
+/** Returns true if the job's earlier runs determine whether the request is granted. */
+export function dependsOnRuns({ once, sequence }: LockRequest): boolean {
+  return once !== undefined || sequence !== undefined;
+}
+
 /** Returns true if the server records the outcome of this lock. */
-export function isJob({ mode, recordRun }: LockRequest): boolean {
-  return mode === "EXCLUSIVE_JOB" || Boolean(recordRun);
+export function isJob(request: LockRequest): boolean {
+  return dependsOnRuns(request) || Boolean(request.recordRun);
 }
 
 export function toRecord(

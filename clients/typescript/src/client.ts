@@ -12,17 +12,16 @@ import { invalidTtl, isSkip, NotAcquired } from "./errors.js";
 import { fallbackEndpoint } from "./fallback.js";
 import { Hold } from "./holds.js";
 import {
-  addHeaders,
   hasAuthorization,
   ownTlsSource,
   ownTokenSource,
+  toHeaders,
   type Hooks,
 } from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
 import { invitationFor } from "./invitation.js";
 import { certainUntil } from "./leases.js";
 import { ignoreUnavailable, newRequestId, type Lock } from "./lock.js";
-import { Metadata } from "./metadata.js";
 import { Observer, type Observation } from "./observer.js";
 import { CLIENT_OPTIONS } from "./option-names.js";
 import {
@@ -55,6 +54,7 @@ import {
   type Credentials,
 } from "./settings.js";
 import { currentScope, findHold, inScope, Scope } from "./scopes.js";
+import { isCancellation } from "./work/cancellation.js";
 import { toSortedKeys, type Keys } from "./work/keys.js";
 
 /**
@@ -135,10 +135,6 @@ type LocksByKey = ReadonlyMap<string, Lock>;
 export class Client {
   readonly owner: string;
   readonly timeoutMs: number;
-  /** Additional headers for every call. Changes take effect on an existing connection within a few seconds. */
-  readonly metadata = new Metadata();
-  /** The locks that this client holds or is waiting for. */
-  readonly locks = new Set<Lock>();
   /** @internal */
   private readonly [DISPATCHER]: Dispatcher;
 
@@ -173,12 +169,10 @@ export class Client {
         urls.map(parseEndpoint),
         hasAuthorization(options.headers) ? undefined : invitation,
       );
-    addHeaders(this.metadata, options.headers, token);
     const identity = {
       token,
       tls: ownTlsSource(options) ?? tlsSource(options, invitation),
-      metadata: this.metadata,
-      hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0,
+      headers: toHeaders(options.headers, token),
     };
     const partitions = new Partitions(
       urls,
@@ -187,7 +181,7 @@ export class Client {
       this.timeoutMs,
     );
     this[DISPATCHER] = new Dispatcher(
-      this,
+      { locks: new Set(), timeoutMs: this.timeoutMs },
       partitions,
       followsPartitions,
       observer,
@@ -357,6 +351,9 @@ export class Client {
    *
    * - `LockLost`: while the callback ran, the lock was lost or the client was closed.
    * - `Unavailable`: no server acknowledged the success. Only with the `once`, `sequence` or `recordRun` option.
+   *
+   * If the callback throws an `AbortError` or `TimeoutError`, or throws after `options.signal` is aborted, the call waits only 250 ms for a
+   * server to acknowledge the unlock. The unlock continues in the background, and keeps the process alive for up to 5 s.
    */
   withLock<T>(key: string, work: Work<T>): Promise<T>;
   withLock<T>(
@@ -392,10 +389,12 @@ export class Client {
       result = await inScope(scope, () => work(lock));
       lock.checkNotClosed();
     } catch (error) {
+      let release = hold.leaveWithFailure(isJob(request.message));
+      if (isCancellation(error, options.signal)) {
+        release = lock.awaitBriefly(release);
+      }
       // The callback's error is more informative than an unlock error.
-      await hold
-        .leaveWithFailure(isJob(request.message))
-        .catch(() => undefined);
+      await release.catch(() => undefined);
       throw error;
     }
     let release = hold.leaveWithSuccess(isJob(request.message));
@@ -442,8 +441,8 @@ export class Client {
    * Releases a lock, given its key and fencing token. Use it for a lock that another process passed to you with `Lock.handOver`. Returns
    * false if the lock was already released or lost.
    *
-   * Reports that the critical section succeeded, unless you pass `{ success: false }`. A job with `once` or `sequence` requires `success`.
-   * Without it, the call releases the lock, records a failure and throws a `TypeError`.
+   * Pass `success` to report whether the critical section succeeded. Without it, no outcome is recorded. A job with `once` or `sequence`
+   * requires it: otherwise, the call releases the lock, records a failure and throws a `TypeError`.
    */
   async unlockToken(
     key: string,
@@ -455,7 +454,7 @@ export class Client {
     const request = {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
-      outcome: { status: status ?? "SUCCESS", note },
+      outcome: { status, note },
       outcomeIsDefault: status === undefined || undefined,
       // With this ID, the server gives a retry the same response as the first attempt.
       unlockId: newRequestId(),
@@ -472,9 +471,10 @@ export class Client {
   /**
    * Shuts down the client: releases its locks and closes its connections. Waits at most 5 s.
    *
-   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany`, `lead` or `withLock` callback
-   * is released only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it
-   * expire. A `close` inside a `withLock` callback does not wait for that callback.
+   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by an `await using` block, or by a `run`, `runMany`,
+   * `lead` or `withLock` callback, is released only when that code exits. If it is still running after 5 s, the client stops renewing its
+   * lock, emits a process warning with the code `TICKETLOCK_CLOSE` and lets the lease expire. A `close` inside a block or a `withLock`
+   * callback emits that warning too, and does not wait for that code.
    */
   close(): Promise<void> {
     return this[DISPATCHER].close();

@@ -10,7 +10,13 @@ import {
   unrefProcess,
   keepAlive,
 } from "./process-lifetime.js";
-import { keptOptions, LEAVE_MS, Lock, type Owner } from "./lock.js";
+import {
+  keptOptions,
+  LEAVE_MS,
+  Lock,
+  warnOfClose,
+  type Owner,
+} from "./lock.js";
 import type { Observer } from "./observer.js";
 import {
   toFlag,
@@ -23,6 +29,7 @@ import { WaitReport } from "./reports.js";
 import { RETRY_MS } from "./servers.js";
 import {
   currentScope,
+  enclosingBlocks,
   enclosingKeys,
   enclosingLocks,
   findHold,
@@ -42,7 +49,7 @@ export class Dispatcher {
   /** The `run`, `runMany` and `lead` calls in progress. */
   private readonly running = new Set<Cancellation>();
   private closing: Promise<void> | undefined;
-  /** The locks of the callbacks that have called `close`. */
+  /** The locks of the callbacks and blocks that have called `close`. */
   private readonly locksInClose = new Set<Lock>();
 
   constructor(
@@ -196,12 +203,20 @@ export class Dispatcher {
     }
     this.owner.locks.forEach((lock) => lock.onClientClosed());
 
-    const own = enclosingLocks(this);
+    const blocks = enclosingBlocks().filter((lock) =>
+      this.owner.locks.has(lock),
+    );
+    const own = [...enclosingLocks(this), ...blocks];
     if (own.length === 0) {
       return this.closing;
     }
-    // A callback cannot wait for itself. The closing finishes in the background, once it has exited and released its lock.
+    // A callback or block cannot wait for itself. The closing finishes in the background, once it has exited and released its lock.
     own.forEach((lock) => this.locksInClose.add(lock));
+    for (const lock of this.owner.locks.intersection(new Set(own))) {
+      warnOfClose(
+        `the client was closed inside the block or callback of lock ${lock.key}; if the process exits before that code does, the lock stays held until its lease expires`,
+      );
+    }
     return Promise.race([this.closing, this.drained(this.locksInClose)]);
   }
 

@@ -15,8 +15,7 @@ export class Hold {
     readonly lock: Lock,
     { message }: Request,
   ) {
-    // For re-entry, a job's lock is an ordinary exclusive lock, whose mode is `undefined`.
-    this.mode = message.mode === "EXCLUSIVE_JOB" ? undefined : message.mode;
+    this.mode = message.mode;
     this.permits = message.permits;
     this.capacity = message.capacity;
     lock.onUsed();

@@ -2,7 +2,6 @@
 
 import * as tls from "node:tls";
 
-import type { Metadata } from "./metadata.js";
 import { USER_AGENT, type Credentials, type TokenSource } from "./settings.js";
 import { TokenFunction } from "./tokens.js";
 
@@ -32,8 +31,8 @@ export interface Hooks {
    */
   tls?: tls.ConnectionOptions;
   /**
-   * Additional headers to send with every call, for example for a proxy. To change one later, use `client.metadata.set(name, value)`. A
-   * `user-agent` header is appended to the client's default user agent. This option is ignored if it is not an object.
+   * Additional headers to send with every call, for example for a proxy. A `user-agent` header is appended to the client's default user
+   * agent. This option is ignored if it is not an object.
    *
    * Headers can contain secrets. If you set any, the client ignores redirects from an https standby server to an http server, unless the
    * target is a loopback address.
@@ -97,14 +96,14 @@ export function hasAuthorization(headers: Hooks["headers"]): boolean {
   );
 }
 
-/** Validates the `headers` option and adds its entries to `metadata`. */
-export function addHeaders(
-  metadata: Metadata,
+/** Validates the `headers` option, and returns its entries with lowercase names. */
+export function toHeaders(
   headers: Hooks["headers"],
   token: TokenSource,
-): void {
+): Map<string, string> {
+  const checked = new Map<string, string>();
   if (!isObject(headers)) {
-    return;
+    return checked;
   }
   checkRecord("headers", headers);
   for (const [spelling, value] of Object.entries(headers)) {
@@ -127,7 +126,7 @@ export function addHeaders(
         `${setting} cannot be combined with an access token; remove the header or the token`,
       );
     }
-    if (metadata.get(name).length > 0) {
+    if (checked.has(name)) {
       throw new TypeError(
         `${setting} is specified more than once; header names are case-insensitive`,
       );
@@ -142,8 +141,9 @@ export function addHeaders(
     if (name === "user-agent") {
       text = `${USER_AGENT} ${text}`.trim();
     }
-    metadata.set(name, text);
+    checked.set(name, text);
   }
+  return checked;
 }
 
 /**

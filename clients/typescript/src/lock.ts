@@ -2,7 +2,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { setImmediate } from "node:timers";
+import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { inspect, isDeepStrictEqual } from "node:util";
 
 import { isJob, type Outcome, type SessionEvent } from "./api.js";
@@ -37,16 +37,19 @@ import {
   type UnlockOptions,
 } from "./options.js";
 import type { LockReport } from "./reports.js";
-import { outsideOfScopes } from "./scopes.js";
+import { enterUsingBlock, outsideOfScopes } from "./scopes.js";
 
 /** How long `close` and process exit wait for background unlocks, at most. */
 export const LEAVE_MS = 5_000;
+/** How long to wait for an unlock after a cancellation, or if the callback never started. It then continues in the background. */
+export const UNLOCK_WAIT_MS = 250;
 const REQUEST_ID_BYTES = 16;
 /** A symbol, so that it cannot clash with a property that an application adds to a lock. */
 export const UNLOCK_REPORT = Symbol("unlockReport");
 
-/** The parts of `Client` that a lock uses. */
+/** The state that the locks of one client share. */
 export interface Owner {
+  /** The locks that the client holds or is waiting for. */
   locks: Set<Lock>;
   timeoutMs: number;
 }
@@ -110,7 +113,9 @@ export class Lock {
   private guards: Set<Guard> | undefined;
   /** True while any callback, including that of `withLock`, runs under the lock. `close` does not release it then. */
   private isUsed = false;
-  /** Set if the client was closed, but the lock stays held for its callbacks. */
+  /** True from the start of an `await using` block until its end. `close` treats the block like a `withLock` callback. */
+  private hasOpenBlock = false;
+  /** Set if the client was closed, but the lock stays held for its callbacks or its block. */
   private closeNotice: LockLost | undefined;
   /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
   private nearEnd: LockLost | undefined;
@@ -299,11 +304,6 @@ export class Lock {
     this.checkHeld();
   }
 
-  /** Renews the lease now with the current TTL. Equivalent to `extend()`. */
-  renew(): Promise<void> {
-    return this.extend();
-  }
-
   /**
    * Lets another process take over this lock without releasing it. Returns the fencing token, which that process passes to `Client.renew`
    * to keep the lock, or to `Client.unlockToken` to release it.
@@ -327,10 +327,26 @@ export class Lock {
    *
    * It cannot tell whether the block threw, so it reports neither success nor failure. If you acquired the lock with `once`, `sequence` or
    * `recordRun`, end the block with `await lock.unlock({ success: true })` to record your job as done.
+   *
+   * `Client.close` waits for the block as it does for a `withLock` callback. An `AsyncDisposableStack` that has the lock also counts as a
+   * block.
    */
-  [Symbol.asyncDispose](): Promise<void> {
-    // The block may have failed, so the next holder gets no outcome.
-    return this.finish(undefined).catch(ignoreUnavailable);
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    // `await using` reads this property when its block starts, which is the only sign of the block.
+    if (this.state === "held") {
+      this.hasOpenBlock = true;
+      enterUsingBlock(this);
+    }
+    return () => {
+      this.hasOpenBlock = false;
+      // The block may have failed, so the next holder gets no outcome.
+      return this.finish(undefined).catch(ignoreUnavailable);
+    };
+  }
+
+  /** @internal */
+  get isInBlock(): boolean {
+    return this.hasOpenBlock && this.state === "held";
   }
 
   /** @internal Omits the other fields, which would expose the access token and request IDs. */
@@ -351,7 +367,7 @@ export class Lock {
    * Gives up the lock without waiting for the server. If the lock is held, this aborts its `signal` and then releases it in the background.
    * If it has not been granted yet, this cancels the request.
    */
-  leave(): void {
+  private leave(): void {
     if (this.state === "waiting") {
       this.giveUp(closed());
     } else if (this.state === "held") {
@@ -408,12 +424,12 @@ export class Lock {
     }
   }
 
-  /** @internal Like `leave`, except that a lock with callbacks stays held and only its signal is aborted. */
+  /** @internal Like `leave`, except that a lock with callbacks or a block stays held and only its signal is aborted. */
   onClientClosed(): void {
-    if (this.state === "held" && this.isUsed) {
+    if (this.state === "held" && (this.isUsed || this.hasOpenBlock)) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
-        `the client was closed while holding lock ${this.key}; the callback should return`,
+        `the client was closed while holding lock ${this.key}; its callback or block should exit`,
       );
       outsideOfScopes(() => this.controller?.abort(this.closeNotice));
     } else {
@@ -421,11 +437,12 @@ export class Lock {
     }
   }
 
-  /** @internal Stops renewing a lock whose callback is still running when `close` times out, and lets its lease expire. */
+  /** @internal Stops renewing a lock that is still in use when `close` times out, and lets its lease expire. */
   leaveToLease(): void {
     if (this.state === "held") {
       this.connection.session.forget(this.ticket);
       const text = `the client was closed while holding lock ${this.key}; the lock will be released when its lease expires`;
+      warnOfClose(`${text}. Unlock it before you close the client`);
       this.end(new LockLost("CLOSED", text));
     }
   }
@@ -437,6 +454,12 @@ export class Lock {
       this.settleRelease(new Unavailable("UNAVAILABLE", text));
       this.leaveInBackground();
     }
+  }
+
+  /** @internal Waits for `release`, an unlock of this lock, but fails it with `Unavailable` after `UNLOCK_WAIT_MS`. */
+  awaitBriefly(release: Promise<void>): Promise<void> {
+    const limit = setTimeout(() => this.stopAwaitingRelease(), UNLOCK_WAIT_MS);
+    return release.finally(() => clearTimeout(limit));
   }
 
   /** @internal Gives up the lock if its lease has expired. After a stall, the expiry timer may not have fired yet. */
@@ -472,7 +495,7 @@ export class Lock {
     }
   }
 
-  /** `withLock` callbacks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
+  /** `withLock` callbacks and blocks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
   private get closeLoss(): LockLost | undefined {
     const isReported = this.state === "held" && !this.guards?.size;
     return isReported ? this.closeNotice : undefined;
@@ -725,6 +748,12 @@ export function ignoreUnavailable(error: unknown): void {
   }
 }
 
+/** Unlike `process.emitWarning`, this is synchronous, because applications call `process.exit` as soon as `close` resolves. */
+export function warnOfClose(text: string): void {
+  const fields = { name: "Warning", code: "TICKETLOCK_CLOSE" };
+  process.emit("warning", Object.assign(new Error(text), fields));
+}
+
 /**
  * Copies the options that a lock needs later, so that the caller can reuse its options object. Binds each callback to the async context of
  * the request rather than that of the connection.
@@ -758,7 +787,12 @@ export function newRequestId(): Buffer {
     randomPool = randomBytes(256 * REQUEST_ID_BYTES);
     randomUsed = 0;
   }
-  const start = randomUsed;
+  const id = randomPool.subarray(randomUsed, randomUsed + REQUEST_ID_BYTES);
   randomUsed += REQUEST_ID_BYTES;
-  return randomPool.subarray(start, randomUsed);
+
+  // Copies of a memory snapshot start with the same pool. With the same ID, they would share one lock and one fencing token.
+  const [, nanoseconds] = process.hrtime();
+  id.writeInt32LE(id.readInt32LE(0) ^ Date.now(), 0);
+  id.writeInt32LE(id.readInt32LE(4) ^ nanoseconds, 4);
+  return id;
 }

@@ -20,12 +20,9 @@ const ENTRY_BYTES = 12;
 const NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
 /** The strings that count as true in a flag. */
 const POSITIVE_TEXT = /^\s*(1|on|t|true|y|yes)\s*$/i;
-/**
- * A job ID that a shell, a template engine or `strftime` should have expanded. File names such as `$100-invoice.pdf`, `50%discount.pdf` and
- * `photo-%F0%9F.jpg` must not match.
- */
+/** A job ID that a shell, a template engine or `strftime` should have expanded. Before a hexadecimal digit, `%F` is percent-encoding. */
 const TEMPLATE =
-  /^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])/;
+  /\$\(date|\$\{.*\}|\{\{.*\}\}|%Y|%F(?![0-9A-Fa-f])|^\{[A-Za-z_]\w*\}$/;
 
 export interface LockOptions {
   /**
@@ -185,9 +182,7 @@ export function toRequest(
   const metadata = toEntries(options.metadata);
   const queueUpdates = Boolean(onQueued || onWaitDetails);
   let mode: LockRequest["mode"];
-  if (condition) {
-    mode = "EXCLUSIVE_JOB";
-  } else if (hasPermits) {
+  if (hasPermits) {
     mode = "PERMITS";
   } else if (isShared) {
     mode = "SHARED";
@@ -439,7 +434,7 @@ function toOnce(value: unknown): string | undefined {
   if (TEMPLATE.test(value)) {
     throw new TypeError(
       `once: the ID ${JSON.stringify(value)} is an unexpanded template, so the job would be skipped forever after its first success; ` +
-        'pass the actual value, such as "2026-12-24", or percent-encode an ID that is meant literally',
+        'pass the actual value, such as "2026-12-24"',
     );
   }
   return value;

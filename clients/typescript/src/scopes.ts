@@ -48,6 +48,19 @@ export class Scope {
 
 const scopes = new AsyncLocalStorage<Scope | undefined>();
 
+/** The locks of the `await using` blocks around the current code, and of some that have ended. Blocks have no scope: they cannot be re-entered. */
+const blocks = new AsyncLocalStorage<Lock[]>({ defaultValue: [] });
+
+/** Marks the rest of the current async function, and everything it starts, as inside the block of `lock`. */
+export function enterUsingBlock(lock: Lock): void {
+  blocks.enterWith([...enclosingBlocks(), lock]);
+}
+
+/** Returns the locks of the `await using` blocks around the current code, including those of other clients. */
+export function enclosingBlocks(): Lock[] {
+  return blocks.getStore()!.filter((lock) => lock.isInBlock);
+}
+
 export function currentScope(): Scope | undefined {
   return scopes.getStore();
 }
@@ -143,11 +156,11 @@ export function inScope<T>(scope: Scope | undefined, work: () => T): T {
 }
 
 /**
- * Runs `work` with no current scope. A connection inherits the scope of the task that opened it, but the listeners that it invokes belong
+ * Runs `work` with no current scope or block. A connection inherits the scope of the task that opened it, but the listeners that it invokes belong
  * to no task.
  */
 export function outsideOfScopes<T>(work: () => T): T {
-  return inScope(undefined, work);
+  return blocks.run([], () => inScope(undefined, work));
 }
 
 /**

@@ -9,7 +9,6 @@ import { Addresses } from "./addresses.js";
 import { GET_SERVER_INFO } from "./api.js";
 import { sleep } from "./clock.js";
 import { messageOf, Unavailable, type TicketlockError } from "./errors.js";
-import type { Metadata } from "./metadata.js";
 import { proxyFor } from "./proxies.js";
 import {
   hostAndPort,
@@ -30,9 +29,8 @@ const PROBE_MS = 1_000;
 export interface Identity {
   token: TokenSource;
   tls: () => ConnectionOptions;
-  metadata: Metadata;
-  /** True if the `headers` option is set. Its values can be as sensitive as an access token. */
-  hasOwnHeaders: boolean;
+  /** The `headers` option. Its values can be as sensitive as an access token. */
+  headers: ReadonlyMap<string, string>;
 }
 
 /** The headers for one call, including the access token. */
@@ -94,10 +92,11 @@ export class Servers {
   /** Returns the headers for a call. Throws `Unavailable` if `tokenFunction` has not supplied any token yet. */
   async callHeaders(): Promise<CallHeaders> {
     const token = await this.identity.token.current();
-    const headers: OutgoingHttpHeaders =
-      this.identity.metadata.toHttp2Headers();
+    const headers: OutgoingHttpHeaders = Object.fromEntries(
+      this.identity.headers,
+    );
     if (token.value) {
-      headers.authorization ??= `Bearer ${token.value}`;
+      headers.authorization = `Bearer ${token.value}`;
     }
     return { headers, tokenProblem: token.problem };
   }
@@ -197,7 +196,7 @@ export class Servers {
   /** Returns true if the client uses TLS, but would send the application's custom headers to `url` in plaintext. */
   private exposesHeaders(url: string): boolean {
     return (
-      this.identity.hasOwnHeaders &&
+      this.identity.headers.size > 0 &&
       this.endpoints.some(isEncrypted) &&
       !protectsToken(parseEndpoint(url))
     );

@@ -9,7 +9,6 @@ import { setTimeout } from "node:timers/promises";
 
 import { noResponse, Unavailable } from "../dist/errors.js";
 import { Client } from "../dist/index.js";
-import { Metadata } from "../dist/metadata.js";
 import { Servers } from "../dist/servers.js";
 import { tokenSource } from "../dist/settings.js";
 import {
@@ -109,10 +108,6 @@ test("an open session takes over a new token", async (t) => {
   await assert.rejects(client.lock("k"), { reason: "PERMISSION_DENIED" });
   writeFileSync(tokenFile, bob);
   assert(await (await client.lock("k")).release());
-  client.metadata.set("Authorization", `Bearer ${ann.trim()}`);
-  await assert.rejects(client.unlockToken("k", 1), {
-    reason: "PERMISSION_DENIED",
-  });
 });
 
 test("if the server at one address of a name hangs, the client tries the next", async (t) => {
@@ -152,8 +147,7 @@ test("after an advertised server, the client asks the standby, and not that serv
   const servers = new Servers([url, standby], {
     token: tokenSource({}, []),
     tls: () => ({}),
-    metadata: new Metadata(),
-    hasOwnHeaders: false,
+    headers: new Map(),
   });
   t.after(() => servers.close());
   const attempt = (endpoint?: string) => {

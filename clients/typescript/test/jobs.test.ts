@@ -201,35 +201,6 @@ test("a cancelled job needs an explicit success for each key", async (t) => {
   }
 });
 
-test("an unexpanded ID is rejected, but one that only looks odd works", async (t) => {
-  const client = connect(t, (await serve(t)).url);
-  const run = (once: string) => client.run("k", { once }, () => "has run");
-  for (const id of [
-    "$(date +%F)",
-    "a-$(date)",
-    "`date`",
-    "$DAY",
-    "a-${day}",
-    "day-%F",
-    "%Y%m%d",
-    "%FT%H",
-    "{{ ds }}",
-  ]) {
-    await assert.rejects(run(id), /once: .* unexpanded template/);
-    assert.equal(await run(encodeURIComponent(id)), "has run");
-  }
-  for (const id of [
-    "$100-invoice.pdf",
-    "photo-%F0%9F.jpg",
-    "50%discount.pdf",
-    "US$(final).pdf",
-    "Main$1.class",
-    "day",
-  ]) {
-    assert.equal(await run(id), "has run");
-  }
-});
-
 test("only a boolean marks a job as done", async (t) => {
   const client = connect(t, (await serve(t)).url);
   for (const success of [new Error(), "failed", 1, 0, ["error"]] as never[]) {

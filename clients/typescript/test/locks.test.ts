@@ -471,7 +471,7 @@ test("plain JavaScript can pass texts as flags, and the results of calculations"
   ];
   for (const [options, mode] of cases) {
     const lock = await client.lock("k", options);
-    await lock.renew();
+    await lock.extend();
     const { holders } = await client.get("k");
     assert.equal(holders[0]?.mode, mode);
     await lock.unlock();

@@ -9,7 +9,7 @@ import { connect, serve } from "./servers.js";
 const { Client, ...errorClasses } = exported;
 /** `JSON.stringify` needs `toJSON`. All others are in the declarations. */
 const CLIENT_NAMES =
-  "close get lead lock locks metadata owner renew run runMany timeoutMs toJSON tryLock unlockToken withLock";
+  "close get lead lock owner renew run runMany timeoutMs toJSON tryLock unlockToken withLock";
 const ERROR_NAMES =
   "cause message metadata name reason retryAfterMs stack value";
 

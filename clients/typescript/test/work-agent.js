@@ -11,7 +11,7 @@ const DURATIONS = {
   wait: "waitTimeoutMs",
   max_hold: "maxHoldMs",
 };
-const ORDERS = ["return", "fail", "succeed", "close_in"];
+const ORDERS = ["return", "fail", "abort", "succeed", "close_in"];
 
 const client = new Client(undefined, {
   timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
@@ -99,6 +99,9 @@ async function work(name, locks, signal) {
       if (command.action === "fail") {
         throw new ApplicationError("the work has failed");
       }
+      if (command.action === "abort") {
+        AbortSignal.abort().throwIfAborted();
+      }
       if (command.action === "close_in") {
         await client.close();
         console.log("closed");
@@ -112,6 +115,11 @@ async function work(name, locks, signal) {
   } finally {
     console.log(`${name} leaving`);
   }
+}
+
+async function workInBlock(name, granted) {
+  await using lock = await granted;
+  await work(name, [lock], lock.signal);
 }
 
 function toOptions(name, settings) {
@@ -148,6 +156,9 @@ function call({ action, name, key, settings }) {
     return chosen.withLock(key, options, (lock) =>
       work(name, [lock], lock.signal),
     );
+  }
+  if (action === "using") {
+    return workInBlock(name, chosen.lock(key, options));
   }
   if (action === "many") {
     const keys = key === "-" ? [] : key.split(",");

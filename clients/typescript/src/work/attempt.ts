@@ -7,7 +7,7 @@ import { clock } from "../clock.js";
 import { WaitReport } from "../reports.js";
 import { findHold } from "../scopes.js";
 import type { Request } from "../ticket.js";
-import type { Cancellation } from "./cancellation.js";
+import { isCancellation, type Cancellation } from "./cancellation.js";
 import {
   isCutShort,
   type Ending,
@@ -80,8 +80,12 @@ export async function attempt<T>(
   };
 
   // From here on, a cancellation only shortens the wait for the unlocks.
+  const wasAborted =
+    result.kind === "threw" &&
+    !cancellation.cause &&
+    isCancellation(result.error, plan.signal);
   const limitWaitIfUrgent = (): void => {
-    if (cancellation.isUrgent || result.kind === "refused") {
+    if (cancellation.isUrgent || wasAborted || result.kind === "refused") {
       group.limitWait();
     }
   };

@@ -11,6 +11,17 @@ interface Cause {
   error: unknown;
 }
 
+/** True if a callback that threw `error` was cancelled, by `signal` or by any other abort signal. */
+export function isCancellation(
+  error: unknown,
+  signal: AbortSignal | undefined,
+): boolean {
+  const name = (error as Error | undefined)?.name;
+  return (
+    name === "AbortError" || name === "TimeoutError" || Boolean(signal?.aborted)
+  );
+}
+
 export class Cancellation {
   /** The first cause of cancellation, if any. */
   cause: Cause | undefined;

@@ -2,20 +2,17 @@
 
 import { clearTimeout, setTimeout } from "node:timers";
 
-import { isJob } from "../api.js";
+import { dependsOnRuns, isJob } from "../api.js";
 import { messageWithKey, TicketlockError } from "../errors.js";
 import { Hold } from "../holds.js";
 import { endsWithin } from "../process-lifetime.js";
-import { UNLOCK_REPORT, type Lock } from "../lock.js";
+import { UNLOCK_REPORT, UNLOCK_WAIT_MS, type Lock } from "../lock.js";
 import { findHold } from "../scopes.js";
 import type { Request } from "../ticket.js";
 import { judgeRelease, type Release, type Result } from "./ending.js";
 import type { Plan } from "./plan.js";
 import { MultiKeyAcquirer } from "./multi-key.js";
 import type { Stop } from "./stop.js";
-
-/** How long to wait for the unlocks if the caller has cancelled or the callback never started. They then continue in the background. */
-const UNLOCK_WAIT_MS = 250;
 
 export class LockGroup {
   /** True if the call is reentrant and the task already holds one of the keys. */
@@ -33,7 +30,7 @@ export class LockGroup {
     private readonly stop: Stop,
   ) {
     this.isJob = plan.requests.some(({ message }) => isJob(message));
-    this.isSkippable = plan.requests[0]!.message.mode === "EXCLUSIVE_JOB";
+    this.isSkippable = dependsOnRuns(plan.requests[0]!.message);
   }
 
   /** True if the callback itself has unlocked all its locks with `{ success: true }`. */
