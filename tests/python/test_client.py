@@ -11,7 +11,6 @@ import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-import grpc
 from processes import BOUND_SECONDS, Server, binary
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "clients" / "python" / "src"))
@@ -79,19 +78,6 @@ class ClientTest(unittest.TestCase):
         self.assertEqual((error.reason, error.retry_after, error.metadata["limit"]), ("SHARD_BUSY", 0.5, "1"))
         self.assertTrue(all(lock.is_held for lock in threads.map(client.lock, "abcdefgh", timeout=BOUND_SECONDS)))
 
-    def test_errors_of_grpcio_are_converted(self) -> None:
-        server = self.enterContext(Server())
-
-        def check(kind: type, reason: str, field: str | None) -> None:
-            with grpc.insecure_channel(server.grpc, [("grpc.enable_http_proxy", 0)]) as channel, self.assertRaises(grpc.RpcError) as raised:
-                channel.unary_unary("/ticketlock.v1.LockService/GetLock")(b"", timeout=BOUND_SECONDS)
-            error = ticketlock.aio.from_grpc(raised.exception)
-            self.assertEqual((type(error), error.reason, error.metadata.get("field")), (kind, reason, field))
-
-        check(ticketlock.Error, "INVALID_KEY", "key")
-        server.stop()
-        check(ticketlock.Unavailable, "UNAVAILABLE", None)
-
     def test_a_response_arrives_despite_goaway(self) -> None:
         """A full server sends GOAWAY with its refusal, as a standby does. Their order varies."""
         server = self.enterContext(Server("--connections-max", "2"))
@@ -107,5 +93,4 @@ class ClientTest(unittest.TestCase):
 
         self.assertEqual(parameters(ticketlock.Client), parameters(ticketlock.aio.Client))
         self.assertEqual(parameters(ticketlock.Client.lock, "cancel"), parameters(ticketlock.aio.Client.lock))
-        for client in (ticketlock.Client, ticketlock.aio.Client):
-            self.assertEqual(parameters(client.try_lock), parameters(client.lock, "wait_timeout", "newest", "cancel"))
+        self.assertEqual(parameters(ticketlock.Client.try_lock), parameters(ticketlock.aio.Client.try_lock))

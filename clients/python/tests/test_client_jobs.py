@@ -5,7 +5,6 @@ import datetime
 import json
 import sys
 import unittest
-import urllib.parse
 import urllib.request
 from typing import Any
 
@@ -136,21 +135,6 @@ class JobTest(unittest.TestCase):
             "k",
             once="x" * 129,
         )
-
-    def test_an_unexpanded_id_is_rejected(self) -> None:
-        templates = ["$(date +%F)", "a-$(date)", "`date`", "$DAY", "a-${day}", "day-%F"]
-        templates += ["%Y%m%d", "%FT%H", "{{ ds }}", "${{github.sha}}"]
-        for once in templates:
-            with self.assertRaisesRegex(ValueError, "^once: .* unexpanded template"):
-                self.client.lock("k", once=once)
-            self.client.lock("k", once=urllib.parse.quote(once)).unlock()
-
-    def test_an_id_that_only_looks_odd_is_accepted(self) -> None:
-        names = ["$100-invoice.pdf", "photo-%F0%9F.jpg", "50%discount.pdf", "100%Free"]
-        names += ["US$(final).pdf", "~$report.docx", "Main$1.class", "{1f0c-77}", "day"]
-        for once in names:
-            with self.assertNoLogs("ticketlock"):
-                self.client.lock("k", once=once).unlock()
 
     def test_only_a_boolean_marks_a_job_as_done(self) -> None:
         for success in (OSError(), "failed", 1, 0, ["error"], print):

@@ -24,7 +24,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
 from ticketlock import NotAcquired, WorkInterrupted, _waits  # noqa: E402
-from ticketlock._options import Options  # noqa: E402
+from ticketlock._options import LockOptions, Options  # noqa: E402
 from ticketlock._requests import Requests  # noqa: E402
 
 
@@ -68,10 +68,14 @@ class BlockingTest(WorkCase):
             with self.assertRaisesRegex(TypeError, f"^{name}: "):
                 self.client.run("k", never, **{name: "5"})
 
-    def test_the_defaults_are_those_of_lock(self) -> None:
-        defaults = Options.__init__.__kwdefaults__
-        self.assertEqual(self.aio.lock.__kwdefaults__, defaults)
-        self.assertEqual(self.client.lock.__kwdefaults__, defaults | {"cancel": None})
+    def test_the_typed_options_are_those_that_a_request_takes(self) -> None:
+        self.assertEqual(
+            LockOptions.__optional_keys__, Options.__init__.__kwdefaults__.keys()
+        )
+
+    def test_try_lock_rejects_the_options_for_waiting(self) -> None:
+        with self.assertRaisesRegex(TypeError, "^wait_timeout: .* of `try_lock`"):
+            self.client.try_lock("k", wait_timeout=5)
 
     def test_the_signal_is_an_ordinary_event(self) -> None:
         def work(_, stop: threading.Event) -> None:

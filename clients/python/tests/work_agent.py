@@ -24,7 +24,13 @@ sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/python"))
 
 from support.pauses import pause  # noqa: E402
 
-METHODS = {"run": "run", "many": "run_many", "lead": "lead", "with": "lock"}
+METHODS = {
+    "run": "run",
+    "many": "run_many",
+    "lead": "lead",
+    "with": "lock",
+    "using": "lock",
+}
 TIMES = {
     "ttl": "ttl",
     "wait": "wait_timeout",
@@ -97,7 +103,7 @@ class Call:
         self.inside = self.options.pop("inside", None)
         self.via = self.options.pop("via", None)
         self.escalates = self.options.pop("escalate", False)
-        # `return`, `fail`, `succeed`, `close_in`, or a nested call.
+        # `return`, `fail`, `abort`, `succeed`, `close_in`, or a nested call.
         self.orders: queue.Queue[str | Call] = queue.Queue()
         self.cancel = threading.Event()
         self.is_told = False
@@ -141,7 +147,7 @@ class Call:
         try:
             yield
             report(self.name, "finished ok")
-        except (Exception, asyncio.CancelledError) as error:
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt) as error:
             report(self.name, describe(error))
             if self.escalates:
                 raise
@@ -151,7 +157,7 @@ class Call:
 
 def describe(error: BaseException) -> str:
     match error:
-        case asyncio.CancelledError():
+        case asyncio.CancelledError() | KeyboardInterrupt():
             return "cancelled"
         case WorkError():
             return "finished error"
@@ -185,6 +191,8 @@ class BlockingAgent:
                 while (order := call.next_order(stop)) != "return":
                     if order == "succeed":
                         return held.unlock(success=True)
+                    if order == "abort":
+                        raise KeyboardInterrupt
                     if order == "close_in":
                         client.close()
                         report("closed")
@@ -226,6 +234,8 @@ class AsyncioAgent:
                 while (order := await next_order()) != "return":
                     if order == "succeed":
                         return await held.unlock(success=True)
+                    if order == "abort":
+                        raise asyncio.CancelledError
                     if order == "close_in":
                         await client.close()
                         report("closed")
@@ -256,7 +266,7 @@ async def main() -> None:
                 closing.add_done_callback(lambda _: report("closed"))
             case ["cancel", name]:
                 agent.cancel(calls[name])
-            case ["return" | "fail" | "succeed" | "close_in" as order, name]:
+            case ["return" | "fail" | "abort" | "succeed" | "close_in" as order, name]:
                 calls[name].orders.put(order)
             case words:
                 call = Call(*words)

@@ -47,7 +47,6 @@ RELEASED_BY_OTHER = enum_number("ReleasedBy", "RELEASED_BY_OTHER")
 RENEWED = enum_number("RenewStatus", "RENEW_STATUS_RENEWED")
 INVALID_TTL = enum_number("RenewStatus", "RENEW_STATUS_INVALID_TTL")
 ATTACH_ONLY = enum_number("AttachMode", "ATTACH_MODE_ONLY")
-EXCLUSIVE_JOB = enum_number("LockMode", "LOCK_MODE_EXCLUSIVE_JOB")
 OUTCOME_SUCCESS = enum_number("OutcomeStatus", "OUTCOME_STATUS_SUCCESS")
 
 

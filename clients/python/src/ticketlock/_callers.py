@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ticketlock._inheritance import Uninherited
 from ticketlock._ticket import Ticket
 from ticketlock.errors import LockLost
 
@@ -28,7 +29,7 @@ ENCLOSING_KEYS_MAX = 100
 # to the locks.
 _RECENT_LOSSES_MAX = 1000
 # True inside the application's `on_*` callbacks, and in the tasks that they start.
-is_in_callback = contextvars.ContextVar("ticketlock.is_in_callback", default=False)
+is_in_callback = Uninherited("ticketlock.is_in_callback", default=False)
 # The task that runs a `run` callback, and the caller that awaits it. Child tasks
 # inherit this value, so `this_task` checks that the task matches.
 _work_task = contextvars.ContextVar[tuple[object, object]](
@@ -37,7 +38,7 @@ _work_task = contextvars.ContextVar[tuple[object, object]](
 
 # The claims of the `with` blocks that enclose the current code, and of some that have
 # ended.
-_blocks = contextvars.ContextVar["tuple[Claim, ...]"]("ticketlock.blocks", default=())
+_blocks = Uninherited["tuple[Claim, ...]"]("ticketlock.blocks", default=())
 
 
 def enter_block(claim: Claim) -> None:

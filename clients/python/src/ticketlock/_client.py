@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import TYPE_CHECKING, NoReturn, Protocol, cast
 
 from ticketlock import _api, _holders, _options, _process
 from ticketlock._callers import Callers
@@ -26,6 +26,7 @@ from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
 from ticketlock._settings import File, Settings, Token, TokenFunction
 from ticketlock._ticket import UNLOCKING, Done
+from ticketlock._workers import check_interpreter
 from ticketlock.errors import Error, LockLost, Unavailable, _Closed
 from ticketlock.info import LockInfo, Observation, Waiter
 
@@ -49,6 +50,12 @@ class Configuration:
     follows_partitions: bool
     observer: Observer | None
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "cannot pickle or deep-copy a Ticketlock client, because its connections and "
+            "locks belong to this process; create a client in the other process instead"
+        )
+
     @staticmethod
     def of(
         *,
@@ -67,6 +74,7 @@ class Configuration:
         observer: Callable[[Observation], object] | None,
     ) -> Configuration:
         """Validates the arguments of a client's constructor."""
+        check_interpreter()
         owner = _options.text("owner", owner) if owner else None
         timeout = _options.limit("timeout", timeout)
         if timeout < 0:
@@ -187,8 +195,8 @@ class Sessions:
     def unlock_token(
         self, key: str, token: int, outcome: _messages.Outcome | None, done: Done[bool]
     ) -> None:
-        """Releases a lock. An `outcome` without a status stands for the default, which
-        is success unless the server requires a choice.
+        """Releases a lock. With an `outcome` that has no status, the server reports a job
+        that required one.
         """
 
         def read(response: _messages.UnlockResponse) -> bool | Exception:
@@ -201,10 +209,9 @@ class Sessions:
 
         # With `unlock_id`, the server answers a retry with the first attempt's result.
         request = _api.UnlockRequest(
-            key=key, fencing_token=token, outcome=outcome, unlock_id=os.urandom(16)
+            key=key, fencing_token=token, outcome=outcome, unlock_id=_process.new_id()
         )
         if outcome is not None and not outcome.status:
-            request.outcome.status = _api.OUTCOME_SUCCESS
             request.outcome_is_default = True
         self._call("Unlock", key, request, read, done)
 
@@ -229,6 +236,13 @@ class Sessions:
             self._start_closing(self._closing, after_callbacks)
 
         if own := self.blocks.intersection(enclosing_blocks):
+            for claim in own - self._blocks_in_close:
+                _log.warning(
+                    "the client was closed inside the block of lock %s; if the process "
+                    "exits before that block does, the lock stays held until its lease "
+                    "expires",
+                    claim.options.key,
+                )
             self._blocks_in_close |= own
             self._closing_inside.append(done)
             self._check_closing_soon()
@@ -302,6 +316,12 @@ class Sessions:
         self._closing = None
         if waiting is None:
             return
+        for hold in self.holds:
+            _log.warning(
+                "lock %s is still in use after the client was closed; it will be "
+                "released when its lease expires. Unlock it before you close the client",
+                hold.ticket.key,
+            )
         for connection in self._all():
             for ticket in connection.session.requests.tickets:
                 if ticket.phase is UNLOCKING and ticket.deadline:

@@ -1,4 +1,4 @@
-"""Decides whether a critical section succeeded, based on how it exited."""
+"""Decides whether a critical section succeeded or was cancelled, based on how it exited."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ def is_success(error: BaseException | None, earlier: BaseException | None) -> bo
         return error is None
     is_zero = error.code is None or (isinstance(error.code, int) and error.code == 0)
     return is_zero and not _is_interruption(error, earlier)
+
+
+def is_cancellation(error: BaseException | None, earlier: BaseException | None) -> bool:
+    """True if the critical section was cancelled, so that its caller is in a hurry."""
+    return not isinstance(error, GeneratorExit) and _is_interruption(error, earlier)
 
 
 def _is_interruption(

@@ -33,6 +33,9 @@ _log = logging.getLogger("ticketlock")
 # The maximum time that a cancelled call waits for the server to acknowledge the
 # cancellation.
 CANCEL_SECONDS = 1.0
+# How long cancelled code still waits for its unlock.
+UNLOCK_SECONDS = 0.25
+type Unlock = Callable[[Claim, _messages.Outcome | None, Done[bool]], None]
 
 
 class BaseLock:
@@ -92,6 +95,12 @@ class BaseLock:
 
     def _is_success(self, error_of_block: BaseException | None) -> bool:
         return _exits.is_success(error_of_block, self._earlier_error)
+
+    def _unlock_after(self, error_of_block: BaseException | None) -> Unlock:
+        """Chooses how long the exit from a block waits for the server."""
+        if _exits.is_cancellation(error_of_block, self._earlier_error):
+            return Claim.unlock_briefly
+        return Claim.unlock
 
     def _on_failed_exit(
         self, problem: Error, error_of_block: BaseException | None
@@ -385,6 +394,28 @@ class Claim:
                     "so its job is recorded as failed; unlock those claims first"
                 )
             self.end(error=error)
+
+    def unlock_briefly(
+        self, outcome: _messages.Outcome | None, done: Done[bool]
+    ) -> None:
+        """Like `unlock`, but leaves the unlock in the background after `UNLOCK_SECONDS`.
+        The result is then false.
+        """
+        waiting = [done]
+
+        def finish(result: bool | Exception) -> None:
+            if waiting:
+                waiting.pop()(result)
+
+        self.unlock(outcome, finish)
+        if waiting:
+            self.delay_exit()
+            self.sessions.loop.call_later(UNLOCK_SECONDS, lambda: finish(False))
+
+    def delay_exit(self) -> None:
+        """Makes the process wait briefly at its exit if the claim has not ended by then."""
+        on_ended = self.sessions.loop.delay_exit()
+        self.watch(lambda _: on_ended())
 
     def withdraw(self, done: Done[None]) -> None:
         """Leaves the queue or releases the lock, on behalf of a cancelled caller.

@@ -11,6 +11,8 @@ import socket
 from collections.abc import Callable
 from typing import Protocol
 
+from ticketlock._exit_waits import LoopExit
+
 Task = Callable[[], object]
 READ_BYTES = 64 * 1024
 
@@ -52,10 +54,14 @@ class Loop(Protocol):
 
     def attach(self, connection: socket.socket, receiver: Receiver) -> Wire: ...
 
+    def delay_exit(self) -> Task:
+        """Keeps the loop running at exit, for a few seconds or until the result is called."""
+
 
 class AsyncioLoop:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
+        self._exit: LoopExit | None = None
 
     def post(self, task: Task) -> bool:
         with contextlib.suppress(RuntimeError):
@@ -71,6 +77,10 @@ class AsyncioLoop:
 
     def attach(self, connection: socket.socket, receiver: Receiver) -> Wire:
         return _AsyncioWire(self.loop, connection, receiver)
+
+    def delay_exit(self) -> Task:
+        self._exit = self._exit or LoopExit(self.loop)
+        return self._exit.delay()
 
 
 class _AsyncioWire(asyncio.BufferedProtocol):

@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import datetime
 import functools
-import inspect
 import math
 import operator
-import os
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from numbers import Real
-from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat
+from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat, TypedDict
 
-from ticketlock import _api
+from ticketlock import _api, _process
 from ticketlock.errors import Error, LockLost
 from ticketlock.info import ReleaseRequest, WaitDetails
 
@@ -34,19 +32,48 @@ _WAIT_MIN_SECONDS = 0.001
 _NEGATIONS = ("0", "f", "false", "n", "no", "none", "null", "off")
 # The strings that count as true in a flag, which often comes from the environment.
 _AFFIRMATIONS = ("1", "on", "t", "true", "y", "yes")
-# A job ID that a shell, a template engine or `strftime` should have expanded. File names
-# such as `$100-invoice.pdf`, `50%discount.pdf` and `photo-%F0%9F.jpg` must not match.
+# A job ID that a shell, a template engine or `strftime` should have expanded. Before a
+# hexadecimal digit, `%F` is percent-encoding.
 _TEMPLATE = re.compile(
-    r"^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}"
-    r"|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])"
+    r"\$\(date|\$\{.*\}|\{\{.*\}\}|%Y|%F(?![0-9A-Fa-f])|^\{[A-Za-z_]\w*\}$", re.ASCII
 )
 # Sentinel for an omitted `success` in `unlock` and `release`. `None` cannot be used,
 # because it reports a failure.
 UNSTATED: Any = object()
 
 
+class TryLockOptions(TypedDict, total=False):
+    """The options of `try_lock`, as documented in `ticketlock.aio.Client.lock`."""
+
+    ttl: Seconds
+    auto_renew: bool
+    reentrant: bool
+    shared: bool
+    permits: int | None
+    capacity: int | None
+    min_hold: Seconds
+    max_hold: Seconds | None
+    lock_delay: Seconds
+    once: str | None
+    sequence: int | None
+    record_run: bool
+    metadata: Mapping[str, str] | None
+    on_queued: Callable[[int], object] | None
+    on_wait_details: Callable[[WaitDetails], object] | None
+    on_lost: Callable[[LockLost], object] | None
+    on_contended: Callable[[int], object] | None
+    on_release_requested: Callable[[ReleaseRequest], object] | None
+
+
+class LockOptions(TryLockOptions, total=False):
+    """The options of a request that can wait."""
+
+    wait_timeout: Seconds | None
+    newest: bool
+
+
 class Options:
-    """A lock request's options, as documented in `ticketlock.aio.Client.lock`."""
+    """A lock request's key and validated `LockOptions`."""
 
     # The wait deadline, if it is fixed before the request is sent: several requests
     # share one `wait_timeout`, or an observer runs first.
@@ -117,18 +144,10 @@ class Options:
         if on_release_requested is not None:
             self._add_callback("on_release_requested", on_release_requested)
 
-    @staticmethod
-    def of(key: object, arguments: Mapping[str, Any]) -> Options:
-        """Builds the options from the keyword arguments of a `lock` method, ignoring
-        those that are not request options, such as `cancel`.
-        """
-        names = arguments.keys() & _OPTION_NAMES
-        return Options(key, **{name: arguments[name] for name in names})
-
     def to_request(self) -> _messages.LockRequest:
         request: _messages.LockRequest = _api.LockRequest.FromString(self.terms.encoded)
         request.key = self.key
-        request.request_id = os.urandom(16)
+        request.request_id = _process.new_id()
         if self.metadata:
             request.metadata.update(self.metadata)
         if self.callbacks:
@@ -146,9 +165,6 @@ class Options:
                 f"{name}: expected a function that takes one argument, "
                 f"got {type(callback).__name__}"
             )
-
-
-_OPTION_NAMES = inspect.getfullargspec(Options.__init__).kwonlyargs
 
 
 class Mode(NamedTuple):
@@ -237,7 +253,7 @@ class Terms:
             client_renews=True,
             reports_detach=True,
             queues_again=self.has_permits and not newest,
-            mode=_api.EXCLUSIVE_JOB if condition else self.mode.name,
+            mode=self.mode.name,
             permits=self.mode.permits,
             capacity=self.mode.capacity,
             ttl=_api.duration(ttl_seconds),
@@ -255,18 +271,15 @@ class Terms:
 _cached_terms = functools.lru_cache(maxsize=256, typed=True)(Terms)
 
 
-def key_function(
-    lock: Callable[..., object], key: object, options: Mapping[str, Any]
-) -> Callable[..., str]:
+def key_function(key: object, options: LockOptions) -> Callable[..., str]:
     """Returns the function that computes the key for `locked`. Validates the arguments
     at decoration time, rather than only when the function is called.
     """
-    check_names(lock, options)
     if callable(key):
         # The key differs per call, so only the options can be validated now.
-        Options.of("", options)
+        for_lock("", options)
         return key
-    checked = Options.of(key, options)
+    checked = for_lock(key, options)
     return lambda *_, **__: checked.key
 
 
@@ -281,30 +294,34 @@ def check_decorated(function: object) -> None:
         )
 
 
-def check_names(
-    lock: Callable[..., object], options: Mapping[str, Any], hint: str = ""
-) -> None:
-    """Rejects options that are not keyword parameters of the `lock` method.
-
-    `hint` is appended to the error message.
-    """
-    names = lock.__kwdefaults__ or {}
-    if unknown := options.keys() - names.keys():
-        raise TypeError(
-            f"{min(unknown)}: not an option of `lock`; "
-            f"expected one of {', '.join(names)}{hint}"
-        )
+def for_lock(key: object, options: LockOptions) -> Options:
+    _check_names(options, LockOptions.__optional_keys__, "lock")
+    return Options(key, **options)
 
 
-def for_work(
-    lock: Callable[..., object], key: object, options: Mapping[str, Any]
-) -> Options:
+def for_try_lock(key: object, options: TryLockOptions) -> Options:
+    _check_names(options, TryLockOptions.__optional_keys__, "try_lock")
+    return Options(key, wait_timeout=0, **options)
+
+
+def for_work(key: object, options: LockOptions) -> Options:
     """Returns the options for one key of `run`, `run_many` or `lead`."""
-    if options:
-        check_names(lock, options, "; `run` and `run_many` also take timeout")
+    hint = "; `run` and `run_many` also take timeout"
+    _check_names(options, LockOptions.__optional_keys__, "lock", hint)
     checked = Options(key, **options)
     checked.is_for_work = True
     return checked
+
+
+def _check_names(
+    options: Mapping[str, object], names: frozenset[str], method: str, hint: str = ""
+) -> None:
+    """Rejects options that `method` does not take. `hint` ends the error message."""
+    if not names.issuperset(options):
+        raise TypeError(
+            f"{min(options.keys() - names)}: not an option of `{method}`; "
+            f"expected one of {', '.join(sorted(names))}{hint}"
+        )
 
 
 def sorted_keys(keys: object) -> list[str]:
@@ -485,7 +502,7 @@ def _once(value: object) -> str | None:
         raise ValueError(
             f"once: the ID {once!r} is an unexpanded template, so the job would be "
             "skipped forever after its first success; pass the actual value, such as "
-            "`day.isoformat()`, or percent-encode an ID that is meant literally"
+            "`day.isoformat()`"
         )
     return once
 

@@ -1,10 +1,11 @@
-"""Fork detection, and the clock that measures leases.
+"""Fork and exit detection, request IDs, and the clock that measures leases.
 
 Threads, connections and locks belong to the process that created them.
 """
 
 import os
 import sys
+import threading
 import time
 
 Process = tuple[int, int]
@@ -29,6 +30,21 @@ def current() -> Process:
     reuse the PID of an ancestor that has exited.
     """
     return os.getpid(), _forks
+
+
+def new_id() -> bytes:
+    """Returns a secret ID for a request.
+
+    Copies of a memory snapshot can get the same random bytes, unless the kernel knows of
+    the copy. With the same ID, they would share one lock and one fencing token.
+    """
+    return (int.from_bytes(os.urandom(16)) ^ time.time_ns()).to_bytes(16)
+
+
+def is_exiting() -> bool:
+    """True in an `atexit` handler, after which the main thread's code never continues."""
+    main = threading.main_thread()
+    return threading.current_thread() is main and not main.is_alive()
 
 
 def _count_fork() -> None:

@@ -15,7 +15,7 @@ from ticketlock import _exits, _options
 from ticketlock._chain import Chain, chainable
 from ticketlock._client import closed, closed_during_wait
 from ticketlock._ending import Cause
-from ticketlock._lock import Claim
+from ticketlock._lock import UNLOCK_SECONDS, Claim
 from ticketlock._loops import Timer
 from ticketlock._plan import Plan
 from ticketlock._process import clock
@@ -24,8 +24,6 @@ from ticketlock._ticket import Done, Ticket, freeze_suffix
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
 
 _log = logging.getLogger("ticketlock")
-# How long a caller that has cancelled still waits for the unlock.
-_UNLOCK_SECONDS = 0.25
 # How long the caller waits for its requests to be cancelled if the callback never
 # started, so that an application that then exits leaves no request behind.
 _WITHDRAWAL_SECONDS = 0.1
@@ -239,6 +237,8 @@ class Working:
         )
 
         self.is_success = self._has_succeeded()
+        if _exits.is_cancellation(error, self._earlier_error):
+            self._stop.hurries_unlock = True
         return True
 
     def _has_succeeded(self) -> bool:
@@ -286,7 +286,7 @@ class Unlocks:
             self._acquisition.abort()
             self._limit_wait(_WITHDRAWAL_SECONDS)
         elif self._stop.hurries_unlock:
-            self._limit_wait(_UNLOCK_SECONDS)
+            self._limit_wait(UNLOCK_SECONDS)
         self._stop.on_give_up = self._on_give_up
 
         for claim in reversed(self._plan.claims):
@@ -315,11 +315,19 @@ class Unlocks:
 
     def _on_give_up(self, _: Cause) -> None:
         if self._stop.hurries_unlock:
-            self._limit_wait(_UNLOCK_SECONDS)
+            self._limit_wait(UNLOCK_SECONDS)
 
     def _limit_wait(self, seconds: float) -> None:
         if not self._timer:
-            self._timer = self._plan.sessions.loop.call_later(seconds, self._finish)
+            self._timer = self._plan.sessions.loop.call_later(
+                seconds, self._stop_waiting
+            )
+
+    def _stop_waiting(self) -> None:
+        if self._working.has_begun:
+            for claim in self._plan.claims:
+                claim.delay_exit()
+        self._finish()
 
     def _finish(self) -> None:
         done = self._done

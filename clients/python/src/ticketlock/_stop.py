@@ -8,13 +8,13 @@ of these sets the callback's `stop` event and cancels the runs nested in the cal
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import math
 import threading
 from collections.abc import Callable
 
 from ticketlock._ending import Cause
+from ticketlock._inheritance import Token, Uninherited
 from ticketlock._loops import Timer
 from ticketlock._plan import Plan
 from ticketlock._process import clock
@@ -26,7 +26,7 @@ _log = logging.getLogger("ticketlock")
 # Log a warning if a callback is still running this long after losing a lock.
 _WARNING_SECONDS = 5.0
 # The runs whose callbacks enclose the current code, outermost first.
-_enclosing = contextvars.ContextVar["tuple[Stop, ...]"]("ticketlock.runs", default=())
+_enclosing = Uninherited["tuple[Stop, ...]"]("ticketlock.runs", default=())
 
 
 class Stop:
@@ -173,11 +173,11 @@ class Stop:
 
     # The methods below can be called from any thread.
 
-    def begin_work(self) -> contextvars.Token[tuple[Stop, ...]]:
+    def begin_work(self) -> Token[tuple[Stop, ...]]:
         """Makes runs started by this thread or task inherit the cancellation."""
         return _enclosing.set(self._outer + (self,))
 
-    def end_work(self, token: contextvars.Token[tuple[Stop, ...]]) -> None:
+    def end_work(self, token: Token[tuple[Stop, ...]]) -> None:
         self.check()
         self.is_over = True
         try:

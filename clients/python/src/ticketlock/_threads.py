@@ -29,6 +29,7 @@ from collections import deque
 from collections.abc import Callable
 
 from ticketlock import _callers, _process
+from ticketlock._exit_waits import PROCESS_EXIT
 from ticketlock._logs import LogThread
 from ticketlock._loops import READ_BYTES, Receiver, Task, Timer, Wire
 from ticketlock._workers import Spare, start_thread
@@ -90,6 +91,9 @@ class ThreadLoop:
 
     def attach(self, connection: socket.socket, receiver: Receiver) -> Wire:
         return _SocketWire(self._selector, connection, receiver)
+
+    def delay_exit(self) -> Task:
+        return PROCESS_EXIT.delay()
 
     def stop(self) -> None:
         """Stops the loop once its pending tasks and timers have run.

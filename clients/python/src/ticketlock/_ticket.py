@@ -8,12 +8,11 @@ from __future__ import annotations
 import datetime
 import enum
 import math
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
-from ticketlock import _api, _holders
+from ticketlock import _api, _holders, _process
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
 
@@ -221,7 +220,7 @@ class Ticket:
 
     def start_again(self) -> None:
         """Resets the ticket to a new request with a fresh request ID."""
-        self.request.request_id = os.urandom(16)
+        self.request.request_id = _process.new_id()
         self.phase = WAITING
         self.token = 0
         self.previous_outcome = _NO_OUTCOME
@@ -396,7 +395,12 @@ class Ticket:
             return loss
         if call.attempts <= 1:
             return self.forgotten("DISCONNECTED")
-        is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
+        request = self.request
+        is_job = (
+            request.record_run
+            or request.HasField("once")
+            or request.HasField("sequence")
+        )
         # An earlier attempt may have succeeded and its response been lost. But a server
         # that no longer remembers a lost lock gives the same answer.
         if is_job and unlock.outcome.status == _api.OUTCOME_SUCCESS:

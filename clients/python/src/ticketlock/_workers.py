@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable
 
 from ticketlock import _process
+from ticketlock._exit_waits import PROCESS_EXIT
 from ticketlock._loops import Loop, Task
 from ticketlock._process import clock
 
@@ -48,7 +49,22 @@ def start_thread(function: Task, *, daemon: bool) -> None:
         # halfway through updating the client's state.
         sys.modules["gevent"].spawn(function)
     else:
-        threading.Thread(target=function, name="ticketlock", daemon=daemon).start()
+        # In free-threaded Python, the thread would inherit some request's context.
+        context = contextvars.Context()
+        threading.Thread(
+            target=function, name="ticketlock", daemon=daemon, context=context
+        ).start()
+
+
+def check_interpreter() -> None:
+    """Raises `RuntimeError` in an isolated subinterpreter, which has no daemon threads."""
+    try:
+        threading.Thread(name="ticketlock", daemon=True)
+    except RuntimeError:
+        raise RuntimeError(
+            "the client needs daemon threads, which this subinterpreter does not allow; "
+            "use it in the main interpreter, or in a separate process"
+        ) from None
 
 
 def start_or_borrow_thread(function: Task) -> None:
@@ -264,6 +280,7 @@ def _run_in_greenlet(function: Task) -> None:
 
 
 def _finish_at_exit(*, is_last_call: bool = False) -> None:
+    PROCESS_EXIT.wait()
     for worker in _busy.copy():
         worker.finish_at_exit(is_last_call)
 

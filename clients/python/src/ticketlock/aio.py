@@ -25,16 +25,16 @@ from collections.abc import (
 )
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports
 from ticketlock._attempt import attempt_in_task
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, Unlock
 from ticketlock._loops import AsyncioLoop
-from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock._options import UNSTATED, LockOptions, Options, Seconds, TryLockOptions
 from ticketlock._plan import Plan, check_work, for_all_keys, for_one_key
 from ticketlock._ticket import Done
 from ticketlock.errors import (
@@ -45,7 +45,6 @@ from ticketlock.errors import (
     Unavailable,
     WorkInterrupted,
     WorkUnconfirmed,
-    from_grpc,
 )
 from ticketlock.info import (  # noqa: F401
     Holder,
@@ -70,7 +69,6 @@ __all__ = [
     "Unavailable",
     "WorkInterrupted",
     "WorkUnconfirmed",
-    "from_grpc",
 ]
 
 _EventLoop = asyncio.AbstractEventLoop
@@ -217,7 +215,7 @@ class Client:
         work: Callable[[Lock, asyncio.Event], Awaitable[T]],
         *,
         timeout: Seconds | None = None,
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Runs `work(lock, stop)` while holding the lock, and returns its result.
 
@@ -276,7 +274,7 @@ class Client:
         work: Callable[[dict[str, Lock], asyncio.Event], Awaitable[T]],
         *,
         timeout: Seconds | None = None,
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Runs `work(locks, stop)` with all `keys` locked, and returns its result.
 
@@ -303,7 +301,7 @@ class Client:
         self,
         key: str,
         work: Callable[[Lock, asyncio.Event], Awaitable[T]],
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Joins a leader election, and runs `work(lock, stop)` whenever elected.
 
@@ -332,31 +330,7 @@ class Client:
                     return cast(T, conclude(ending))
                 candidate.queue_again(ending)
 
-    def lock(
-        self,
-        key: str,
-        *,
-        wait_timeout: Seconds | None = None,
-        newest: bool = False,
-        ttl: Seconds = 30.0,
-        auto_renew: bool = True,
-        reentrant: bool = False,
-        shared: bool = False,
-        permits: int | None = None,
-        capacity: int | None = None,
-        min_hold: Seconds = 0.0,
-        max_hold: Seconds | None = None,
-        lock_delay: Seconds = 0.0,
-        once: str | None = None,
-        sequence: int | None = None,
-        record_run: bool = False,
-        metadata: Mapping[str, str] | None = None,
-        on_queued: Callable[[int], object] | None = None,
-        on_wait_details: Callable[[WaitDetails], object] | None = None,
-        on_lost: Callable[[LockLost], object] | None = None,
-        on_contended: Callable[[int], object] | None = None,
-        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
-    ) -> Request:
+    def lock(self, key: str, **options: Unpack[LockOptions]) -> Request:
         """Returns a request that acquires the lock when it is entered or awaited.
 
         Use it as `async with client.lock(key) as lock` or
@@ -365,7 +339,7 @@ class Client:
 
         Args:
             wait_timeout: How long to wait in the queue before raising `NotAcquired`.
-                With 0, the request never waits.
+                With 0, the request never waits. Default: no limit.
             newest: Drops this request from the queue when a newer one arrives for the
                 same key. Both requests must set this option. The dropped request raises
                 `NotAcquired` with reason `REPLACED`.
@@ -420,53 +394,10 @@ class Client:
         - In the blocking client, locks belong to threads. Do not use `reentrant` if a
           thread can return to its thread pool while holding the lock.
         """
-        options = Options(
-            key,
-            wait_timeout=wait_timeout,
-            newest=newest,
-            ttl=ttl,
-            auto_renew=auto_renew,
-            reentrant=reentrant,
-            shared=shared,
-            permits=permits,
-            capacity=capacity,
-            min_hold=min_hold,
-            max_hold=max_hold,
-            lock_delay=lock_delay,
-            once=once,
-            sequence=sequence,
-            record_run=record_run,
-            metadata=metadata,
-            on_queued=on_queued,
-            on_wait_details=on_wait_details,
-            on_lost=on_lost,
-            on_contended=on_contended,
-            on_release_requested=on_release_requested,
-        )
-        return Request(self._claim(options))
+        return Request(self._claim(_options.for_lock(key, options)))
 
     async def try_lock(
-        self,
-        key: str,
-        *,
-        ttl: Seconds = 30.0,
-        auto_renew: bool = True,
-        reentrant: bool = False,
-        shared: bool = False,
-        permits: int | None = None,
-        capacity: int | None = None,
-        min_hold: Seconds = 0.0,
-        max_hold: Seconds | None = None,
-        lock_delay: Seconds = 0.0,
-        once: str | None = None,
-        sequence: int | None = None,
-        record_run: bool = False,
-        metadata: Mapping[str, str] | None = None,
-        on_queued: Callable[[int], object] | None = None,
-        on_wait_details: Callable[[WaitDetails], object] | None = None,
-        on_lost: Callable[[LockLost], object] | None = None,
-        on_contended: Callable[[int], object] | None = None,
-        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
+        self, key: str, **options: Unpack[TryLockOptions]
     ) -> Lock | None:
         """Acquires the lock if it is available right now, or else returns `None`.
 
@@ -477,38 +408,16 @@ class Client:
         - `sequence`: raises `NotAcquired` with reason `REPLACED` if a request with a
           higher number supersedes yours.
         """
-        options = Options(
-            key,
-            wait_timeout=0,
-            newest=False,
-            ttl=ttl,
-            auto_renew=auto_renew,
-            reentrant=reentrant,
-            shared=shared,
-            permits=permits,
-            capacity=capacity,
-            min_hold=min_hold,
-            max_hold=max_hold,
-            lock_delay=lock_delay,
-            once=once,
-            sequence=sequence,
-            record_run=record_run,
-            metadata=metadata,
-            on_queued=on_queued,
-            on_wait_details=on_wait_details,
-            on_lost=on_lost,
-            on_contended=on_contended,
-            on_release_requested=on_release_requested,
-        )
+        claim = self._claim(_options.for_try_lock(key, options))
         try:
-            return await Request(self._claim(options))
+            return await Request(claim)
         except NotAcquired as refusal:
             if refusal._is_retryable():
                 return None
             raise
 
     def locked[**P, T](
-        self, key: str | Callable[..., str], **options: Any
+        self, key: str | Callable[..., str], **options: Unpack[LockOptions]
     ) -> Callable[
         [Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]
     ]:
@@ -520,7 +429,7 @@ class Client:
         If the lock is lost or the client is closed while your function runs, the call
         raises `LockLost` after your function returns.
         """
-        key_of = _options.key_function(self.lock, key, options)
+        key_of = _options.key_function(key, options)
 
         def decorate(
             function: Callable[P, Coroutine[Any, Any, T]],
@@ -571,10 +480,9 @@ class Client:
         Use it for a lock that another process passed to you with `Lock.detach`. Returns
         False if the lock was already released or lost.
 
-        `success` and `note` tell the next holder how the critical section went. The
-        default is success, except that a job with `once` or `sequence` requires
-        `success`. Without it, the call releases the lock, records a failure and raises
-        `RuntimeError`.
+        `success` and `note` record how the critical section went. Without `success`, no
+        outcome is recorded. A job with `once` or `sequence` requires it: otherwise, the
+        call releases the lock, records a failure and raises `RuntimeError`.
         """
         key, fencing_token = _options.held(key, fencing_token)
         self._sessions().callers.notice_unlock(_callers.this_task(), key, fencing_token)
@@ -592,10 +500,10 @@ class Client:
         It first tells your code to stop: it calls each lock's `on_lost`, and sets the
         `stop` event of each `run`, `run_many` and `lead` callback. The lock of such a
         callback, a `with` block or a `locked` function is released only when that code
-        exits. A `close` inside a block does not wait for that block.
+        exits. A `close` inside a block logs a warning, and does not wait for that block.
 
-        Waits at most 5 s. If the code is still running by then, the client stops
-        renewing its lock and lets it expire.
+        Waits at most 5 s. If the code is still running by then, the client logs the key,
+        stops renewing the lock and lets it expire.
         """
         here = asyncio.get_running_loop()
         self._is_closed = True
@@ -626,12 +534,10 @@ class Client:
         )
 
     def _plan(
-        self, keys: list[str], timeout: Seconds | None, options: Mapping[str, Any]
+        self, keys: list[str], timeout: Seconds | None, options: LockOptions
     ) -> Plan:
         seconds = _options.limit("timeout", timeout)
-        claims = [
-            self._claim(_options.for_work(Client.lock, key, options)) for key in keys
-        ]
+        claims = [self._claim(_options.for_work(key, options)) for key in keys]
         return Plan(claims[0].sessions, claims, _callers.this_task(), seconds)
 
     def _claim(self, options: Options) -> Claim:
@@ -801,14 +707,19 @@ class Lock(BaseLock):
         """Releases the lock.
 
         Raises `LockLost` if the lock was already lost, unless the block itself raised.
+
+        A cancelled block waits only 250 ms for a server. The unlock continues in the
+        background, and delays the end of `asyncio.run` by up to 5 s.
         """
         self._claim.is_in_block = False
         try:
-            await self._unlock(self._is_success(error), "")
+            await self._unlock(self._is_success(error), "", self._unlock_after(error))
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
 
-    async def _unlock(self, success: bool, note: str) -> bool:
+    async def _unlock(
+        self, success: bool, note: str, unlock: Unlock = Claim.unlock
+    ) -> bool:
         if self._claim.is_inherited():
             return False
         self._claim.notice_unlock()
@@ -816,13 +727,15 @@ class Lock(BaseLock):
             outcome = self._outcome(success, note)
         except Exception:
             # Release the lock anyway: an invalid argument must not keep it held.
-            await self._send_unlock(None)
+            await self._send_unlock(None, unlock)
             raise
-        return await self._send_unlock(outcome)
+        return await self._send_unlock(outcome, unlock)
 
-    async def _send_unlock(self, outcome: _messages.Outcome | None) -> bool:
+    async def _send_unlock(
+        self, outcome: _messages.Outcome | None, unlock: Unlock
+    ) -> bool:
         try:
-            return await self._ask(self._claim.unlock, outcome)
+            return await self._ask(unlock, self._claim, outcome)
         except asyncio.CancelledError:
             await _withdraw(self._claim)
             raise

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports, aio
 from ticketlock._attempt import attempt_in_thread
@@ -22,15 +22,15 @@ from ticketlock._calls import Call
 from ticketlock._client import Configuration, Sessions, is_closed_error
 from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, Unlock
 from ticketlock._loops import Task
-from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock._options import UNSTATED, LockOptions, Options, Seconds, TryLockOptions
 from ticketlock._plan import Plan, check_work, for_all_keys, for_one_key
 from ticketlock._threads import CallbackThread, ThreadLoop
 from ticketlock._ticket import Done, Ticket
 from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
-from ticketlock.info import LockInfo, Observation, ReleaseRequest, WaitDetails
+from ticketlock.info import LockInfo, Observation
 
 if TYPE_CHECKING:
     from ticketlock import _messages
@@ -89,7 +89,7 @@ class Client:
         *,
         timeout: Seconds | None = None,
         cancel: threading.Event | None = None,
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Runs `work(lock, stop)` while holding the lock, and returns its result.
 
@@ -112,7 +112,7 @@ class Client:
         *,
         timeout: Seconds | None = None,
         cancel: threading.Event | None = None,
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Runs `work(locks, stop)` with all `keys` locked, and returns its result.
 
@@ -130,7 +130,7 @@ class Client:
         work: Callable[[Lock, threading.Event], T],
         *,
         cancel: threading.Event | None = None,
-        **options: Any,
+        **options: Unpack[LockOptions],
     ) -> T:
         """Joins a leader election, and runs `work(lock, stop)` whenever elected.
 
@@ -152,27 +152,8 @@ class Client:
         self,
         key: str,
         *,
-        wait_timeout: Seconds | None = None,
-        newest: bool = False,
         cancel: threading.Event | None = None,
-        ttl: Seconds = 30.0,
-        auto_renew: bool = True,
-        reentrant: bool = False,
-        shared: bool = False,
-        permits: int | None = None,
-        capacity: int | None = None,
-        min_hold: Seconds = 0.0,
-        max_hold: Seconds | None = None,
-        lock_delay: Seconds = 0.0,
-        once: str | None = None,
-        sequence: int | None = None,
-        record_run: bool = False,
-        metadata: Mapping[str, str] | None = None,
-        on_queued: Callable[[int], object] | None = None,
-        on_wait_details: Callable[[WaitDetails], object] | None = None,
-        on_lost: Callable[[LockLost], object] | None = None,
-        on_contended: Callable[[int], object] | None = None,
-        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
+        **options: Unpack[LockOptions],
     ) -> Lock:
         """Acquires a lock, blocking until it is granted.
 
@@ -189,54 +170,9 @@ class Client:
         re-enter the lock, so two requests would hold it at once.
         """
         _check_cancel(cancel)
-        options = Options(
-            key,
-            wait_timeout=wait_timeout,
-            newest=newest,
-            ttl=ttl,
-            auto_renew=auto_renew,
-            reentrant=reentrant,
-            shared=shared,
-            permits=permits,
-            capacity=capacity,
-            min_hold=min_hold,
-            max_hold=max_hold,
-            lock_delay=lock_delay,
-            once=once,
-            sequence=sequence,
-            record_run=record_run,
-            metadata=metadata,
-            on_queued=on_queued,
-            on_wait_details=on_wait_details,
-            on_lost=on_lost,
-            on_contended=on_contended,
-            on_release_requested=on_release_requested,
-        )
-        return _acquire(self._runtime().claim(options), cancel)
+        return _acquire(self._runtime().claim(_options.for_lock(key, options)), cancel)
 
-    def try_lock(
-        self,
-        key: str,
-        *,
-        ttl: Seconds = 30.0,
-        auto_renew: bool = True,
-        reentrant: bool = False,
-        shared: bool = False,
-        permits: int | None = None,
-        capacity: int | None = None,
-        min_hold: Seconds = 0.0,
-        max_hold: Seconds | None = None,
-        lock_delay: Seconds = 0.0,
-        once: str | None = None,
-        sequence: int | None = None,
-        record_run: bool = False,
-        metadata: Mapping[str, str] | None = None,
-        on_queued: Callable[[int], object] | None = None,
-        on_wait_details: Callable[[WaitDetails], object] | None = None,
-        on_lost: Callable[[LockLost], object] | None = None,
-        on_contended: Callable[[int], object] | None = None,
-        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
-    ) -> Lock | None:
+    def try_lock(self, key: str, **options: Unpack[TryLockOptions]) -> Lock | None:
         """Acquires the lock if it is available right now, or else returns `None`.
 
         Takes the same options as `lock`, except those that control waiting. Two options
@@ -246,38 +182,20 @@ class Client:
         - `sequence`: raises `NotAcquired` with reason `REPLACED` if a request with a
           higher number supersedes yours.
         """
-        options = Options(
-            key,
-            wait_timeout=0,
-            newest=False,
-            ttl=ttl,
-            auto_renew=auto_renew,
-            reentrant=reentrant,
-            shared=shared,
-            permits=permits,
-            capacity=capacity,
-            min_hold=min_hold,
-            max_hold=max_hold,
-            lock_delay=lock_delay,
-            once=once,
-            sequence=sequence,
-            record_run=record_run,
-            metadata=metadata,
-            on_queued=on_queued,
-            on_wait_details=on_wait_details,
-            on_lost=on_lost,
-            on_contended=on_contended,
-            on_release_requested=on_release_requested,
-        )
+        claim = self._runtime().claim(_options.for_try_lock(key, options))
         try:
-            return _acquire(self._runtime().claim(options), cancel=None)
+            return _acquire(claim, cancel=None)
         except NotAcquired as refusal:
             if refusal._is_retryable():
                 return None
             raise
 
     def locked[FunctionT: Callable[..., Any]](
-        self, key: str | Callable[..., str], **options: Any
+        self,
+        key: str | Callable[..., str],
+        *,
+        cancel: threading.Event | None = None,
+        **options: Unpack[LockOptions],
     ) -> Callable[[FunctionT], FunctionT]:
         """Returns a decorator that runs a sync or async function under the lock.
 
@@ -290,14 +208,13 @@ class Client:
         Raises `TypeError` if the function's body would run after the call has returned,
         as with a generator, `@contextmanager` or a decorator that hides an `async def`.
         """
-        key_of = _options.key_function(self.lock, key, options)
-        cancel = options.get("cancel")
+        key_of = _options.key_function(key, options)
         _check_cancel(cancel)
 
         def decorate(function: FunctionT) -> FunctionT:
             def call(*arguments: Any, **keywords: Any) -> Any:
                 key = key_of(*arguments, **keywords)
-                claim = self._runtime().claim(Options.of(key, options))
+                claim = self._runtime().claim(Options(key, **options))
                 this_call = Call(claim.sessions.calls)
 
                 def run_locked() -> Any:
@@ -311,7 +228,7 @@ class Client:
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
                 key = key_of(*arguments, **keywords)
-                claim = self._runtime().claim(Options.of(key, options))
+                claim = self._runtime().claim(Options(key, **options))
                 try:
                     async with aio.Request(claim):
                         result = await function(*arguments, **keywords)
@@ -365,10 +282,9 @@ class Client:
         Use it for a lock that another process passed to you with `Lock.detach`. Returns
         False if the lock was already released or lost.
 
-        `success` and `note` tell the next holder how the critical section went. The
-        default is success, except that a job with `once` or `sequence` requires
-        `success`. Without it, the call releases the lock, records a failure and raises
-        `RuntimeError`.
+        `success` and `note` record how the critical section went. Without `success`, no
+        outcome is recorded. A job with `once` or `sequence` requires it: otherwise, the
+        call releases the lock, records a failure and raises `RuntimeError`.
         """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
@@ -388,15 +304,23 @@ class Client:
         It first tells your code to stop: it calls each lock's `on_lost`, and sets the
         `stop` event of each `run`, `run_many` and `lead` callback. The lock of such a
         callback, a `with` block or a `locked` function is released only when that code
-        exits. A `close` inside a block does not wait for that block.
+        exits. A `close` inside a block logs a warning, and does not wait for that block.
+        In an `atexit` handler, it releases the locks of the main thread's open blocks.
 
-        Waits at most 5 s. If the code is still running by then, the client stops
-        renewing its lock and lets it expire. A slow log handler can add 1 s.
+        Waits at most 5 s. If the code is still running by then, the client logs the key,
+        stops renewing the lock and lets it expire. A slow log handler can add 1 s.
         """
         runtime = self._runtime()
+        blocks = _callers.enclosing_blocks()
+        if _process.is_exiting():
+            # These blocks will never exit, so release their locks like any other.
+            for claim in blocks:
+                if claim.sessions is runtime.sessions:
+                    claim.is_in_block = False
+
         # `RuntimeError` means that the client is already closed.
         with contextlib.suppress(RuntimeError):
-            ask(runtime.sessions, runtime.close, _callers.enclosing_blocks())
+            ask(runtime.sessions, runtime.close, blocks)
             runtime.log_thread.flush()
 
     def __enter__(self) -> Client:
@@ -410,14 +334,12 @@ class Client:
         keys: list[str],
         timeout: Seconds | None,
         cancel: threading.Event | None,
-        options: Mapping[str, Any],
+        options: LockOptions,
     ) -> Plan:
         _check_cancel(cancel)
         seconds = _options.limit("timeout", timeout)
         runtime = self._runtime()
-        claims = [
-            runtime.claim(_options.for_work(Client.lock, key, options)) for key in keys
-        ]
+        claims = [runtime.claim(_options.for_work(key, options)) for key in keys]
         caller = runtime.sessions.callers.this_thread()
         return Plan(runtime.sessions, claims, caller, seconds, cancel)
 
@@ -532,7 +454,7 @@ class Lock(BaseLock):
     def _leave_block(self, error: BaseException | None) -> None:
         self._claim.is_in_block = False
         try:
-            self._unlock(self._is_success(error), "")
+            self._unlock(self._is_success(error), "", self._unlock_after(error))
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
         except RuntimeError as problem:
@@ -540,7 +462,7 @@ class Lock(BaseLock):
                 raise
             self._on_failed_exit(self._claim.reason, error)
 
-    def _unlock(self, success: bool, note: str) -> bool:
+    def _unlock(self, success: bool, note: str, unlock: Unlock = Claim.unlock) -> bool:
         if self._claim.is_inherited():
             return False
         self._claim.notice_unlock()
@@ -548,13 +470,13 @@ class Lock(BaseLock):
             outcome = self._outcome(success, note)
         except Exception:
             # Release the lock anyway: an invalid argument must not keep it held.
-            self._send_unlock(None)
+            self._send_unlock(None, unlock)
             raise
-        return self._send_unlock(outcome)
+        return self._send_unlock(outcome, unlock)
 
-    def _send_unlock(self, outcome: _messages.Outcome | None) -> bool:
+    def _send_unlock(self, outcome: _messages.Outcome | None, unlock: Unlock) -> bool:
         try:
-            return ask(self._claim.sessions, self._claim.unlock, outcome)
+            return ask(self._claim.sessions, unlock, self._claim, outcome)
         finally:
             if self._claim.report:
                 _reports.report_ends([self._claim])

@@ -100,12 +100,3 @@ def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
     error = (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)
     error._is_exhausted = code == 8
     return error
-
-
-def from_grpc(error: Any) -> Error:
-    """Converts the error of a call that the application has made with grpcio, such as a `grpc.aio.AioRpcError`."""
-    code = error.code().name
-    trailers = dict(error.trailing_metadata() or ())
-    reason, details = trailers.get("ticketlock-reason", code), _api.error_details(trailers.get("grpc-status-details-bin", b""))
-    kind = Unavailable if code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "INTERNAL") else Error
-    return kind(str(reason), error.details() or "")._with_details(details)
