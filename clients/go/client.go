@@ -141,7 +141,7 @@ func (c *Client) UnlockTokenWithOutcome(
 
 func (c *Client) unlockToken(ctx context.Context, key string, fencingToken uint64, outcome *pb.Outcome) (bool, error) {
 	// The unlock ID lets the server answer a retry with the result of the first attempt.
-	id := randomBytes(16)
+	id := newID()
 	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
 		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken, Outcome: outcome, UnlockId: id})
 	})

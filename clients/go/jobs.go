@@ -4,7 +4,7 @@ package ticketlock
 
 import (
 	"fmt"
-	"log"
+	"regexp"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -18,6 +18,10 @@ const (
 	onceBytesMax = 128
 	sequenceMax  = 1<<53 - 1
 )
+
+// template matches a job ID that a shell, a template engine or strftime should have expanded. Before a hexadecimal digit, %F is
+// percent-encoding.
+var template = regexp.MustCompile(`\$\(date|\$\{.*\}|\{\{.*\}\}|%Y|%F([^0-9A-Fa-f]|$)|^\{[A-Za-z_]\w*\}$`)
 
 // dependsOnRuns reports whether earlier runs of the job determine whether the request is granted or skipped.
 func (o *LockOptions) dependsOnRuns() bool { return o.Once != nil || o.Sequence != nil }
@@ -54,9 +58,9 @@ func (o *LockOptions) completeJob() error {
 			const expected = "an ID (such as a date) of 1 to 128 bytes of UTF-8 without control characters"
 			return invalidJob(field, fmt.Sprintf("Once: expected %s, got %q", expected, id))
 		}
-		if strings.Contains(id, "$(") || strings.Contains(id, "%F") {
-			const problem = "looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date"
-			log.Printf("ticketlock: Once: the ID %q %s", id, problem)
+		if template.MatchString(id) {
+			const problem = "is an unexpanded template, so the job would be skipped forever after its first success"
+			return invalidJob(field, fmt.Sprintf("Once: the ID %q %s; pass the actual value, such as day.Format(time.DateOnly)", id, problem))
 		}
 	}
 	if o.dependsOnRuns() && (o.Shared || o.Permits != 0) {

@@ -77,15 +77,6 @@ func TestJobOptionsAreChecked(t *testing.T) {
 	check(t, reasonOf(errorOf(client.Lock(lock.Context(), "k", LockOptions{Reentrant: true}))), "MODE_MISMATCH")
 }
 
-func TestUnexpandedIDWorksWithAWarning(t *testing.T) {
-	t.Parallel()
-	client, _ := connect(t)
-	for _, id := range []string{"$(date)", "day-%F"} {
-		check(t, must(client.Lock(background, "k", once(id))).Unlock(), nil)
-		check(t, warnings.contains(id+`" looks like an unexpanded template`), true)
-	}
-}
-
 func TestJobThatReturnsAfterItsCancellationRunsAgain(t *testing.T) {
 	t.Parallel()
 	client, _ := connect(t)

@@ -3,6 +3,8 @@ package ticketlock
 import (
 	"context"
 	"crypto/rand"
+	"encoding/binary"
+	mathrand "math/rand/v2"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -131,7 +133,7 @@ func newTicket(recipient recipient, key string, options LockOptions, waitEnd tim
 
 // startAgain resets the ticket to a new, unsent request with a new request ID.
 func (t *ticket) startAgain() {
-	t.requestID = randomBytes(16)
+	t.requestID = newID()
 	t.phase = waiting
 	t.token = 0
 	t.deadline = 0
@@ -517,11 +519,14 @@ func optional(duration time.Duration) *durationpb.Duration {
 
 // randomPart returns a random jitter between 0 and half of duration.
 func randomPart(duration time.Duration) time.Duration {
-	return duration / 512 * time.Duration(randomBytes(1)[0])
+	return time.Duration(mathrand.Float64() * float64(duration/2))
 }
 
-func randomBytes(count int) []byte {
-	bytes := make([]byte, count)
-	rand.Read(bytes)
-	return bytes
+// newID returns a secret ID for a request. Copies of a memory snapshot can get the same random bytes, unless the kernel knows of the copy.
+// With the same ID, they would share one lock and one fencing token, so the time is mixed in.
+func newID() []byte {
+	id := make([]byte, 16)
+	rand.Read(id)
+	binary.BigEndian.PutUint64(id, binary.BigEndian.Uint64(id)^uint64(time.Now().UnixNano()))
+	return id
 }
