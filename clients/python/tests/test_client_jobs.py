@@ -164,7 +164,7 @@ class JobTest(unittest.TestCase):
         self.assertTrue(self.client.unlock_token("k", token, success=True))
         token = self.client.lock("k", record_run=True).detach()
         self.assertTrue(self.client.unlock_token("k", token))
-        self.check_runs("FAILURE", "FAILURE", "SUCCESS", "SUCCESS")
+        self.check_runs("FAILURE", "FAILURE", "SUCCESS", "UNSPECIFIED")
 
     def test_only_the_job_itself_reports_its_success(self) -> None:
         with (
