@@ -105,7 +105,7 @@ func (c *Client) Renew(ctx context.Context, key string, fencingToken uint64, ttl
 	} else if renewal.Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
 		return 0, invalidTTL(ttl)
 	}
-	return later(0, certainPart(renewal.Ttl.AsDuration())-(now()-started)), nil
+	return max(0, certainPart(renewal.Ttl.AsDuration())-(now()-started)), nil
 }
 
 func (c *Client) renew(ctx context.Context, item *pb.RenewItem) (*pb.RenewResult, error) {

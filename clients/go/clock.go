@@ -16,17 +16,3 @@ func after(start, duration time.Duration) time.Duration {
 	}
 	return start + duration
 }
-
-func earlier(a, b time.Duration) time.Duration {
-	if a < b {
-		return a
-	}
-	return b
-}
-
-func later(a, b time.Duration) time.Duration {
-	if a > b {
-		return a
-	}
-	return b
-}

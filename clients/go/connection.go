@@ -173,7 +173,7 @@ func (c *connection) step(now time.Duration) {
 		}
 		deadline = c.watchLiveness(now)
 	}
-	c.setTimer(earlier(deadline, c.session.nextDeadline(now)), now)
+	c.setTimer(min(deadline, c.session.nextDeadline(now)), now)
 	if c.onProgress != nil {
 		c.onProgress()
 	}
@@ -201,7 +201,7 @@ func (c *connection) watchLiveness(now time.Duration) time.Duration {
 		l.pinging = true
 		c.start(func() { c.ping(l) })
 	}
-	l.waitingSince = earlier(l.waitingSince, c.session.waitStart())
+	l.waitingSince = min(l.waitingSince, c.session.waitStart())
 	return now + tickInterval
 }
 
@@ -213,7 +213,7 @@ func (c *connection) setTimer(deadline, now time.Duration) {
 	}
 	c.timerAt = deadline
 	c.session.measureStall(now)
-	c.session.tickDue = later(deadline, now)
+	c.session.tickDue = max(deadline, now)
 	if c.timer == nil {
 		c.timer = time.AfterFunc(deadline-now, c.onTimer)
 	} else {

@@ -232,7 +232,7 @@ func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.
 		if isLastResort {
 			dialer.Timeout = addressTimeout
 		} else if i < len(addresses)-1 {
-			dialer.Timeout = later(addressTimeout, responseTimeout/time.Duration(len(addresses)))
+			dialer.Timeout = max(addressTimeout, responseTimeout/time.Duration(len(addresses)))
 		}
 		var socket net.Conn
 		if socket, err = dialer.DialContext(ctx, "tcp", address); err != nil {
@@ -246,8 +246,7 @@ func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.
 		c.update(l, l.onResponse)
 		return socket, nil
 	}
-	var netError net.Error
-	if isLastResort && errors.As(err, &netError) && netError.Timeout() {
+	if netError, ok := errors.AsType[net.Error](err); ok && isLastResort && netError.Timeout() {
 		c.update(l, func(time.Duration) { l.hasTimedOut = true })
 	}
 	return nil, err

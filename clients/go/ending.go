@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // errReleasedByWork is what Lock.lapse returns for a lock that the callback itself released or detached. It is not a loss.
@@ -76,8 +77,8 @@ func isLoss(lapse error) bool { return errors.Is(lapse, ErrLockLost) || lapse ==
 // that point, and a lock cannot expire or reach MaxHold within its lease. Nor can a disconnect end it, because all requests use the GRACE
 // policy. The exception is a lock that the server has forgotten, which may have had another holder.
 func isEndOfLease(loss error) bool {
-	var details *Error
-	if !errors.As(loss, &details) || details.isForgotten {
+	details, ok := errors.AsType[*Error](loss)
+	if !ok || details.isForgotten {
 		return false
 	}
 	return details.Reason == "EXPIRED" || details.Reason == "MAX_HOLD" || details.Reason == "DISCONNECTED"
@@ -107,11 +108,10 @@ func conclude(e ending) error {
 
 // queuesAgain reports whether Lead requeues after this ending instead of returning.
 func queuesAgain(e ending) bool {
-	var refusal *Error
-	switch {
-	case e.isUnwanted, e.isLostReentry:
+	if e.isUnwanted || e.isLostReentry {
 		return false
-	case errors.As(e.refusal, &refusal):
+	}
+	if refusal, ok := errors.AsType[*Error](e.refusal); ok {
 		return refusal.isRetryable()
 	}
 	return e.stop.cause == stoppedByRevocation || e.loss() != nil
@@ -200,19 +200,9 @@ func (i *interruption) Is(target error) bool {
 	case ErrNotAcquired, ErrAlreadyDone, ErrUnavailable, ErrWorkUnconfirmed:
 		return false
 	}
-	for _, cause := range i.causes {
-		if errors.Is(cause, target) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(i.causes, func(cause error) bool { return errors.Is(cause, target) })
 }
 
 func (i *interruption) As(target any) bool {
-	for _, cause := range i.causes {
-		if errors.As(cause, target) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(i.causes, func(cause error) bool { return errors.As(cause, target) })
 }

@@ -49,7 +49,7 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 			s.failCall(c, err.copy())
 		default:
 			c.failure = transient
-			c.unservedSince = earlier(c.unservedSince, s.waitStart())
+			c.unservedSince = min(c.unservedSince, s.waitStart())
 			s.outbox.add(c)
 		}
 	}
@@ -243,14 +243,14 @@ func (s *session) isRequestTimedOut(t *ticket, now time.Duration) bool {
 		return false
 	}
 
-	lookupTime := later(0, s.slowLookupAt-t.unservedSince)
+	lookupTime := max(0, s.slowLookupAt-t.unservedSince)
 	limit := never
 	if now >= after(t.waitEnd, extraTime) {
-		limit = earlier(lookupTime+extraTime, slowDNSTimeoutMax)
+		limit = min(lookupTime+extraTime, slowDNSTimeoutMax)
 	} else if !t.wasServed {
-		limit = earlier(lookupTime+connectTimeout, slowDNSTimeoutMax)
+		limit = min(lookupTime+connectTimeout, slowDNSTimeoutMax)
 	}
-	return s.hasWaited(t.unservedSince, earlier(limit, s.timeout))
+	return s.hasWaited(t.unservedSince, min(limit, s.timeout))
 }
 
 // failRequest reports err to the caller, and cancels the request if a server may have received it.

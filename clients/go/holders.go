@@ -4,7 +4,7 @@ package ticketlock
 
 import (
 	"fmt"
-	"sort"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -34,7 +34,7 @@ func describeHolder(holder *pb.Holder) string {
 		}
 	}
 	if len(entries) > 0 {
-		sort.Strings(entries)
+		slices.Sort(entries)
 		text += " (" + strings.Join(entries, ", ") + ")"
 	}
 	return escapeControls(text)

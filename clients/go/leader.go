@@ -67,7 +67,7 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 			explainCancellation(ctx, err, key)
 			return err
 		}
-		backoff = earlier(2*backoff, leadBackoffMax)
+		backoff = min(2*backoff, leadBackoffMax)
 	}
 }
 
@@ -88,7 +88,7 @@ func endOfTerm(e ending) error {
 func delayAfter(e ending, backoff time.Duration) time.Duration {
 	delay := backoff - randomPart(backoff)/2
 	if refusal, ok := errors.AsType[*Error](e.refusal); ok {
-		return later(delay, refusal.RetryAfter)
+		return max(delay, refusal.RetryAfter)
 	}
 	return delay
 }

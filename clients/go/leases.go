@@ -16,8 +16,8 @@ func certainPart(length time.Duration) time.Duration { return length - length/50
 
 // confirm records a lease that the server has confirmed. The lease counts from sent, when the client sent the call.
 func (t *ticket) confirm(sent, length, now time.Duration) {
-	t.deadline = later(t.deadline, after(sent, certainPart(length)))
-	t.leaseEnd = later(t.leaseEnd, after(now, length))
+	t.deadline = max(t.deadline, after(sent, certainPart(length)))
+	t.leaseEnd = max(t.leaseEnd, after(now, length))
 	t.confirmedLength = length
 	t.lastChance = lastChance{}
 	if sent >= t.stall.end {
@@ -36,7 +36,7 @@ func (s *session) confirmFinalGrant(t *ticket, asOf uint64, length, now time.Dur
 	renewAt := after(sent, beforeMargin(length/3, t.marginFor(length)))
 	if isKnown && now < renewAt && !t.options.NoAutoRenew {
 		t.confirm(sent, length, now)
-		s.roundAt = earlier(s.roundAt, renewAt)
+		s.roundAt = min(s.roundAt, renewAt)
 	}
 }
 
@@ -49,33 +49,33 @@ func (t *ticket) mustExpire() bool {
 
 // renewalInterval returns the renewal interval for a lease of the given length.
 func (s *session) renewalInterval(t *ticket, length time.Duration) time.Duration {
-	return beforeMargin(earlier(length/3, s.roundInterval), t.margin())
+	return beforeMargin(min(length/3, s.roundInterval), t.margin())
 }
 
 // planRenewal schedules the next renewal round after the server has confirmed a lease.
 func (s *session) planRenewal(t *ticket, now time.Duration) {
-	s.planRound(t, now, s.renewalInterval(t, earlier(t.lease, t.deadline-now)))
+	s.planRound(t, now, s.renewalInterval(t, min(t.lease, t.deadline-now)))
 }
 
 // planRetry schedules a renewal round after a third of the time left until the lock is given up, so retries become more frequent toward the
 // end.
 func (s *session) planRetry(t *ticket, now time.Duration) {
-	s.planRound(t, now, earlier(t.lease, t.marginStart()-now)/3)
+	s.planRound(t, now, min(t.lease, t.marginStart()-now)/3)
 }
 
 func (s *session) planRound(t *ticket, now, delay time.Duration) {
 	if !t.options.NoAutoRenew {
-		s.roundAt = earlier(s.roundAt, now+later(roundIntervalMin, delay))
+		s.roundAt = min(s.roundAt, now+max(roundIntervalMin, delay))
 	}
 }
 
 // planLeaseCheck schedules a tick for the lock's next deadline: its last-chance renewal, the start of its margin, or its expiry.
-func (s *session) planLeaseCheck(t *ticket) { s.expiryAt = earlier(s.expiryAt, t.nextLeaseCheck()) }
+func (s *session) planLeaseCheck(t *ticket) { s.expiryAt = min(s.expiryAt, t.nextLeaseCheck()) }
 
 // planLimitCheck schedules a tick for the announcement of a held lock's limit. A new limit or a confirmed lease can make that earlier.
 func (s *session) planLimitCheck(t *ticket) {
 	if t.phase == held {
-		s.expiryAt = earlier(s.expiryAt, t.announcementAt())
+		s.expiryAt = min(s.expiryAt, t.announcementAt())
 	}
 }
 
@@ -90,14 +90,14 @@ func (s *session) startRound(now time.Duration) {
 			allowsHeartbeat = false
 		}
 		if t.isRenewed() {
-			interval = earlier(interval, s.renewalInterval(t, t.lease))
+			interval = min(interval, s.renewalInterval(t, t.lease))
 		}
 	}
 	if anyTicket == nil {
 		s.roundAt = never
 		return
 	}
-	s.roundAt = now + later(roundIntervalMin, interval)
+	s.roundAt = now + max(roundIntervalMin, interval)
 	s.needsHeartbeat = allowsHeartbeat && s.heartbeatSent == never
 	for t := range s.tickets {
 		// A heartbeat does not renew a lock whose lock call the server rejected on this stream, so that lock needs a renew call too.
@@ -115,7 +115,7 @@ func (s *session) startRound(now time.Duration) {
 // probeServer probes a server that is slow to respond by renewing one lock early. A server with a hung disk still answers the renewal, so
 // the client keeps the stream. Resuming the locks on a new stream would need the disk.
 func (s *session) probeServer(waitingSince time.Duration) {
-	if !s.hasWaited(later(waitingSince, s.probedAt), probeInterval) {
+	if !s.hasWaited(max(waitingSince, s.probedAt), probeInterval) {
 		return
 	}
 	s.probedAt = s.runTime
@@ -218,10 +218,10 @@ func (s *session) giveUpExpired(now time.Duration) {
 			t.checkLimit(now)
 		}
 		if t.phase == held {
-			earliest = earlier(earliest, earlier(t.nextLeaseCheck(), t.announcementAt()))
+			earliest = min(earliest, t.nextLeaseCheck(), t.announcementAt())
 		}
 	}
-	s.expiryAt = later(earliest, now+roundIntervalMin)
+	s.expiryAt = max(earliest, now+roundIntervalMin)
 }
 
 // giveUp reports a lock as lost because its lease was not renewed in time. It stops renewing the lock and schedules an unlock for the end

@@ -20,13 +20,13 @@ type limit struct {
 func (t *ticket) noteLimit(left, now time.Duration, reason, problem string) {
 	l := &t.limit
 	end := after(now, left)
-	margin := earlier(left/6, marginMax)
+	margin := min(left/6, marginMax)
 	if l.notice == nil {
 		l.end = never
 		l.stopAt = never
 	}
 
-	l.end = earlier(l.end, end)
+	l.end = min(l.end, end)
 	if end-margin < l.stopAt && !l.isAnnounced {
 		l.stopAt = end - margin
 		l.margin = margin
@@ -46,7 +46,7 @@ func (t *ticket) announcementAt() time.Duration {
 		return never
 	case t.isLastLease():
 		// The limit counts from the arrival of a message, which may have been late. The deadline allows for that, and for clock drift.
-		return earlier(l.stopAt, t.deadline-earlier(l.margin, t.lease/6))
+		return min(l.stopAt, t.deadline-min(l.margin, t.lease/6))
 	}
 	return t.limit.stopAt
 }

@@ -22,7 +22,7 @@ func (m *machine) expectNotice(r *recorder, at time.Duration, reason string) {
 	r.take()
 	for len(r.events) == 0 {
 		m.sent()
-		m.stallFor(later(0, m.nextDeadline(m.now)-m.now))
+		m.stallFor(max(0, m.nextDeadline(m.now)-m.now))
 	}
 	check(m.t, r.take(), "near "+reason)
 	check(m.t, m.now-startTime, at)

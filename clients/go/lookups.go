@@ -200,7 +200,7 @@ func (c *connection) hasJustArrived(answer *lookup, now time.Duration) bool {
 	if c.session.storeID == nil {
 		// A client that has no store ID yet cannot use cached addresses. It still has to query a standby again while it resolves the
 		// hostname in that standby's redirect, so results stay fresh for longer.
-		round = later(round, lookupAgeMax)
+		round = max(round, lookupAgeMax)
 	}
 	wasLate := answer.finished-answer.started > slowLookupThreshold
 	return wasLate && answer.finished > c.streamLostAt && now-answer.finished < round

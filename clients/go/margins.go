@@ -38,7 +38,7 @@ func (t *ticket) marginFor(length time.Duration) time.Duration {
 	if !t.isForWork || t.options.NoAutoRenew || length < marginLeaseMin {
 		return 0
 	}
-	return earlier(length/6, marginMax)
+	return min(length/6, marginMax)
 }
 
 // margin returns the margin of the current lease. It is 0 for the last lease before a limit, which has its own (see limits.go).
@@ -46,19 +46,19 @@ func (t *ticket) margin() time.Duration {
 	if t.isLastLease() {
 		return 0
 	}
-	return t.marginFor(earlier(t.lease, t.confirmedLength))
+	return t.marginFor(min(t.lease, t.confirmedLength))
 }
 
 // beforeMargin shortens the time until the next renewal by the margin, but at most by half, so that the margin does not shorten the outage
 // that the lock can survive.
 func beforeMargin(interval, margin time.Duration) time.Duration {
-	return interval - earlier(margin, interval/2)
+	return interval - min(margin, interval/2)
 }
 
 func (t *ticket) marginStart() time.Duration { return t.deadline - t.margin() }
 
 func (t *ticket) lastChanceTimeout() time.Duration {
-	return earlier(t.margin()/2, lastChanceTimeoutMax)
+	return min(t.margin()/2, lastChanceTimeoutMax)
 }
 
 // lastChanceStart returns when to start the last-chance renewal. For a lock without a margin, this is the lease deadline.
@@ -69,8 +69,8 @@ func (t *ticket) nextLeaseCheck() time.Duration {
 	if !t.lastChance.isActive {
 		return t.lastChanceStart()
 	}
-	reportAt := later(t.marginStart(), t.lastChance.since+t.lastChanceTimeout())
-	return earlier(reportAt, t.deadline)
+	reportAt := max(t.marginStart(), t.lastChance.since+t.lastChanceTimeout())
+	return min(reportAt, t.deadline)
 }
 
 // checkMargin starts the last-chance renewal or gives up the lock, if nextLeaseCheck is due. The lock must be held, and its deadline must

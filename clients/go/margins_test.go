@@ -34,14 +34,14 @@ func (m *machine) holdForWork(options LockOptions) (*recorder, *pb.SessionCall) 
 func (m *machine) timeOfLoss(r *recorder) time.Duration {
 	for r.end == nil {
 		m.sent()
-		m.stallFor(later(0, m.nextDeadline(m.now)-m.now))
+		m.stallFor(max(0, m.nextDeadline(m.now)-m.now))
 	}
 	return m.now - startTime
 }
 
 func (m *machine) timeOfNextMessage() time.Duration {
 	for !m.hasMessage() {
-		m.stallFor(later(0, m.nextDeadline(m.now)-m.now))
+		m.stallFor(max(0, m.nextDeadline(m.now)-m.now))
 	}
 	return m.now - startTime
 }

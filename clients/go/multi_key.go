@@ -7,7 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sort"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -48,15 +48,8 @@ func (c *Client) WithLocks(
 	return conclude(e)
 }
 
-func inLockingOrder(keys []string) (unique []string) {
-	sorted := append([]string(nil), keys...)
-	sort.Strings(sorted)
-	for i, key := range sorted {
-		if i == 0 || key != sorted[i-1] {
-			unique = append(unique, key)
-		}
-	}
-	return unique
+func inLockingOrder(keys []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(keys)))
 }
 
 // isPlain reports whether a lock with these options can be acquired and released again without affecting later requests. Only such locks
@@ -173,8 +166,8 @@ func awaitGrants(ctx context.Context, locks []*Lock) error {
 
 // withKey appends the key to a server error's message. It truncates the key, because an invalid key can be arbitrarily long.
 func withKey(err error, key string) error {
-	var details *Error
-	if !errors.As(err, &details) || details.kind != nil {
+	details, ok := errors.AsType[*Error](err)
+	if !ok || details.kind != nil {
 		return err
 	}
 	named := details.copy()

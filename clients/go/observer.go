@@ -172,8 +172,7 @@ func (call *observedCall) reportRefusal(err error) {
 		}
 		call.client.mu.Unlock()
 	}
-	var details *Error
-	if errors.As(err, &details) && details.holder != nil {
+	if details, ok := errors.AsType[*Error](err); ok && details.holder != nil {
 		blocker = details.holder
 	}
 

@@ -48,8 +48,8 @@ func (r routes) learn(key, prefix, endpoints string) {
 // follow handles a partition redirect. If cause is a redirect that the client may follow, it caches the new route and returns nil to
 // request a retry. Otherwise, it returns the error for the caller. The caller must not hold the mutex.
 func (c *Client) follow(ctx context.Context, key string, cause error, source *connection, hops int) error {
-	var err *Error
-	if !c.followsPartitions || hops >= hopsMax || !errors.As(cause, &err) || err.Reason != "WRONG_PARTITION" {
+	err, ok := errors.AsType[*Error](cause)
+	if !c.followsPartitions || hops >= hopsMax || !ok || err.Reason != "WRONG_PARTITION" {
 		return cause
 	}
 	metadata := err.Metadata()

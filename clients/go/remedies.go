@@ -22,8 +22,8 @@ const (
 )
 
 func withHandshakeHint(err error) error {
-	var refusal x509.CertificateInvalidError
-	isOutsideValidity := errors.As(err, &refusal) && refusal.Reason == x509.Expired
+	refusal, ok := errors.AsType[x509.CertificateInvalidError](err)
+	isOutsideValidity := ok && refusal.Reason == x509.Expired
 
 	var remedy string
 	switch {

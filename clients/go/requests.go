@@ -107,7 +107,7 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 	c.sent = now
 	c.firstAttempt = !c.wasSent
 	c.wasSent = true
-	c.unservedSince = earlier(c.unservedSince, s.waitStart())
+	c.unservedSince = min(c.unservedSince, s.waitStart())
 	if t := c.ticket; c.kind == lockCall {
 		c.firstAttempt = !t.mayExist
 		s.attached[id] = t

@@ -1,7 +1,8 @@
 package ticketlock
 
 import (
-	"sort"
+	"cmp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -107,16 +108,11 @@ func (s *servers) sort(addresses []string) {
 			ranks[address] = -1
 		}
 	}
-	sort.SliceStable(addresses, func(i, j int) bool { return ranks[addresses[i]] < ranks[addresses[j]] })
+	slices.SortStableFunc(addresses, func(a, b string) int { return cmp.Compare(ranks[a], ranks[b]) })
 }
 
 func (s *servers) onAttempt(address string) {
-	others := s.tried[:0]
-	for _, other := range s.tried {
-		if other != address {
-			others = append(others, other)
-		}
-	}
+	others := slices.DeleteFunc(s.tried, func(other string) bool { return other == address })
 	s.tried = append(others, address)
 	if len(s.tried) > triedMax {
 		popFirst(&s.tried)

@@ -2,7 +2,9 @@ package ticketlock
 
 import (
 	"bytes"
-	"sort"
+	"cmp"
+	"maps"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -135,12 +137,12 @@ func (s *session) hasWaited(start, duration time.Duration) bool {
 }
 
 func (s *session) nextDeadline(now time.Duration) time.Duration {
-	deadline := earlier(s.expiryAt, s.outbox.nextRetry())
+	deadline := min(s.expiryAt, s.outbox.nextRetry())
 	if s.outbox.nextRetry() != never || s.hasLateRequest || s.hasWork() && s.expectsResponse() {
-		deadline = earlier(deadline, now+tickInterval)
+		deadline = min(deadline, now+tickInterval)
 	}
 	if s.welcomed {
-		deadline = earlier(deadline, s.roundAt)
+		deadline = min(deadline, s.roundAt)
 	}
 	return deadline
 }
@@ -148,7 +150,7 @@ func (s *session) nextDeadline(now time.Duration) time.Duration {
 func (s *session) tick(now time.Duration) {
 	s.measureStall(now)
 	s.tickDue = never
-	s.runTime += earlier(now-s.lastTick, tickMax)
+	s.runTime += min(now-s.lastTick, tickMax)
 	s.lastTick = now
 	if s.slowLookup.isRunning() {
 		s.slowLookupAt = s.runTime
@@ -209,7 +211,7 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 	}
 	s.hasTurnNotice = false
 	s.sentTimes[s.lastSent%sentTimesMax] = now
-	s.roundAt = earlier(s.roundAt, now+s.roundInterval)
+	s.roundAt = min(s.roundAt, now+s.roundInterval)
 	return message
 }
 
@@ -293,12 +295,8 @@ func (s *session) onWelcome(welcome *pb.Welcome) {
 		s.ticketsMax = atLeastOne(welcome.WaitersMax)
 	}
 	s.outbox.callsMax = atLeastOne(welcome.CallsMax)
-	s.roundInterval = later(roundIntervalMin, welcome.Heartbeat.AsDuration())
-	tickets := make([]*ticket, 0, len(s.tickets))
-	for t := range s.tickets {
-		tickets = append(tickets, t)
-	}
-	sort.Slice(tickets, func(i, j int) bool { return tickets[i].number < tickets[j].number })
+	s.roundInterval = max(roundIntervalMin, welcome.Heartbeat.AsDuration())
+	tickets := slices.SortedFunc(maps.Keys(s.tickets), func(a, b *ticket) int { return cmp.Compare(a.number, b.number) })
 	for _, t := range tickets {
 		t.renewing = false
 		if storeChanged && t.token != 0 {
@@ -312,10 +310,5 @@ func (s *session) onWelcome(welcome *pb.Welcome) {
 // atLeastOne converts a server limit to an int that is at least 1 and fits into 32 bits.
 func atLeastOne(limit uint32) int {
 	const highest = 1 << 30
-	if limit == 0 {
-		return 1
-	} else if limit > highest {
-		return highest
-	}
-	return int(limit)
+	return int(min(max(limit, 1), highest))
 }

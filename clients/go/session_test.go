@@ -142,7 +142,7 @@ func (m *machine) stallFor(duration time.Duration) {
 
 func (m *machine) runFor(duration time.Duration) {
 	for end := m.now + duration; m.now < end; {
-		m.stallFor(later(0, earlier(end, m.nextDeadline(m.now))-m.now))
+		m.stallFor(max(0, min(end, m.nextDeadline(m.now))-m.now))
 	}
 }
 

@@ -239,7 +239,7 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 		request.WaitTimeout = durationpb.New(0)
 	} else if t.waitEnd != never {
 		// Send at least 1 ms, because with a timeout of 0 the server would reject the request with a different reason.
-		request.WaitTimeout = durationpb.New(later(time.Millisecond, t.waitEnd-now))
+		request.WaitTimeout = durationpb.New(max(time.Millisecond, t.waitEnd-now))
 	}
 	if t.phase != held && o.WaitTimeout != 0 {
 		// Leave the field unset if there are no keys. Even an empty list promises that all requests nested in this lock will list its key,

@@ -238,8 +238,7 @@ func applySetting(o *ticketlock.ClientOptions, name, value string) error {
 
 // report prints err, or the event if err is nil.
 func report(name string, err error, event ...any) {
-	var details *ticketlock.Error
-	errors.As(err, &details)
+	details, _ := errors.AsType[*ticketlock.Error](err)
 	switch {
 	case errors.Is(err, context.Canceled):
 		event = []any{"cancelled"}
