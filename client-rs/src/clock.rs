@@ -1,6 +1,6 @@
 //! The clock that times leases. This is the only file in the client that reads a clock.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::platform::Clock;
 
@@ -12,6 +12,10 @@ pub struct BootClock;
 impl Clock for BootClock {
     fn now(&self) -> Duration {
         system_time()
+    }
+
+    fn wall_time(&self) -> Duration {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 }
 

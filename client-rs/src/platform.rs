@@ -19,6 +19,11 @@ pub use crate::clock::BootClock;
 pub trait Clock: Send + Sync + 'static {
     /// The current time, which never goes backwards.
     fn now(&self) -> Duration;
+
+    /// The time since the Unix epoch, which only serves to make request IDs unique.
+    fn wall_time(&self) -> Duration {
+        self.now()
+    }
 }
 
 /// The source of randomness for request IDs and jitter.

@@ -23,6 +23,7 @@ mod panics;
 mod replicas;
 mod runtimes;
 mod short_leases;
+mod snapshots;
 mod switchover;
 mod threads;
 mod time_limits;

@@ -79,6 +79,13 @@ impl ClientState {
 
     /// Returns a new random ID for a lock request or an unlock.
     pub(crate) fn request_id(&self) -> [u8; 16] {
+        // Copies of a memory snapshot start with the same random bytes. With the same ID, they would share one lock and
+        // one fencing token.
+        let random = u128::from_le_bytes(self.random_bytes());
+        (random ^ self.clock.wall_time().as_nanos()).to_le_bytes()
+    }
+
+    fn random_bytes(&self) -> [u8; 16] {
         let mut unused_request_ids = self.unused_request_ids.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = unused_request_ids.pop() {
             return id;

@@ -49,6 +49,7 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
         let problem = "once or sequence: requires an exclusive lock; remove shared or permits";
         return Err(Error::Argument(problem.to_owned()));
     }
+    options.check_job_id()?;
     options.check_size(&inner.owner)
 }
 
@@ -153,6 +154,8 @@ macro_rules! shared_options {
             /// Once a holder with this ID unlocks with [`Outcome::success`](crate::Outcome::success), new and queued
             /// requests fail with [`RefusedReason::AlreadyDone`]. A job that crashes after doing its work but before
             /// unlocking runs again.
+            ///
+            /// An ID that is an unexpanded template, such as `%F` or `{date}`, fails with [`Error::Argument`].
             pub fn once(mut self, id: impl Into<String>) -> Self {
                 self.options().once = Some(id.into());
                 self
@@ -227,6 +230,15 @@ impl LockBuilder {
     pub fn fresh_request_id(self, id: [u8; 16]) -> Self {
         let mut request = self.request_id(id);
         request.options().is_id_fresh = true;
+        request
+    }
+
+    /// Like [`once`](Self::once), but accepts an ID that looks like a template. Only for the `ticketlock` CLI, which has
+    /// its own check.
+    #[doc(hidden)]
+    pub fn once_literal(self, id: impl Into<String>) -> Self {
+        let mut request = self.once(id);
+        request.options().is_once_literal = true;
         request
     }
 

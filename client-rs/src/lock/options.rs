@@ -60,6 +60,8 @@ pub(crate) struct LockOptions {
     pub min_hold: Duration,
     pub newest: bool,
     pub once: Option<String>,
+    /// The caller has checked `once` itself, so it may look like a template.
+    pub is_once_literal: bool,
     pub sequence: Option<u64>,
     pub record_run: bool,
     pub detect_deadlock: bool,
@@ -110,6 +112,7 @@ impl LockOptions {
             min_hold,
             newest,
             once: _,
+            is_once_literal: _,
             sequence: _,
             record_run: _,
             detect_deadlock,
@@ -188,6 +191,17 @@ impl LockOptions {
         Ok(())
     }
 
+    /// Rejects a job ID that would never change, because a shell, a template engine or `strftime` has not expanded it.
+    pub(crate) fn check_job_id(&self) -> Result<(), Error> {
+        match &self.once {
+            Some(id) if !self.is_once_literal && is_template(id) => Err(Error::Argument(format!(
+                "once: the ID {id:?} is an unexpanded template, so the job would be skipped forever after its first \
+                 success; pass the actual value, such as \"2026-12-24\""
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn metadata_bytes(&self) -> usize {
         self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
@@ -238,4 +252,23 @@ impl LockOptions {
         let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
         self.wait = self.deadline.map(left);
     }
+}
+
+fn is_template(id: &str) -> bool {
+    let encloses = |open, close| id.split_once(open).is_some_and(|(_, rest)| rest.contains(close));
+    let has_substitution = id.contains("$(date") || encloses("${", "}") || encloses("{{", "}}");
+
+    // Before a hexadecimal digit, `%F` is percent-encoding.
+    let is_encoded_byte = |rest: &str| rest.starts_with(|letter: char| letter.is_ascii_hexdigit());
+    let has_date_format = id.contains("%Y") || !id.split("%F").skip(1).all(is_encoded_byte);
+
+    let in_braces = id.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    has_substitution || has_date_format || in_braces.is_some_and(is_identifier)
+}
+
+fn is_identifier(text: &str) -> bool {
+    text.starts_with(|letter: char| !letter.is_ascii_digit())
+        && text
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
 }

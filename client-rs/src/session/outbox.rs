@@ -10,7 +10,6 @@ use ticketlock_proto::v1;
 
 use crate::convert;
 use crate::lock::options::LockOptions;
-use crate::types::Mode;
 
 /// Bound: the maximum number of calls in one message.
 const CALLS_MAX: usize = 1_000;
@@ -104,10 +103,7 @@ impl Outbox {
     /// Adds a `LockRequest`, which requests the lock or resumes an earlier request. For a chained request, `if_granted`
     /// is the ID of the previous request in the chain.
     pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode, if_granted: Option<u64>) {
-        let (mode, permits, capacity) = match options.mode {
-            Mode::Exclusive if options.depends_on_runs() => (v1::LockMode::ExclusiveJob.into(), 0, 0),
-            mode => convert::mode_to_wire(mode),
-        };
+        let (mode, permits, capacity) = convert::mode_to_wire(options.mode);
         let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
         let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
         let client_renews = true;

@@ -139,7 +139,7 @@ pub struct LockArgs {
     /// --succeeded` records the success, and a skip exits with the `-E` status.
     ///
     /// The CLI trims whitespace around the ID, and rejects one that looks like an unexpanded template or a period,
-    /// unless you pass `--literal`. The API and the client libraries do neither.
+    /// unless you pass `--literal`. The API does neither.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
     pub once: Option<String>,
     /// Skip the command if it has already succeeded in the current hour, day, week or month. This is not a scheduler:

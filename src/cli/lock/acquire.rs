@@ -272,7 +272,7 @@ fn with_options(mut lock: LockBuilder, args: &LockArgs, wait: Option<Duration>) 
         lock = lock.newest();
     }
     if let Some(id) = args.job_id() {
-        lock = lock.once(id);
+        lock = lock.once_literal(id);
     }
     if let Some(number) = args.sequence {
         lock = lock.sequence(number);

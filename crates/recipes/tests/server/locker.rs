@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_client::Client;
-use ticketlock_client::platform::Random;
+use ticketlock_client::platform::{BootClock, Clock, Random};
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::locker::{LockOptions, LockerConfig, LockerError};
 
@@ -59,6 +59,19 @@ impl Random for ConstantBytes {
     }
 }
 
+/// Leaves the random bytes of a request ID unchanged.
+struct NoWallTime;
+
+impl Clock for NoWallTime {
+    fn now(&self) -> Duration {
+        BootClock.now()
+    }
+
+    fn wall_time(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
 /// If another client cancels a waiting request, the caller gets the error `Canceled`, not `DeadlineExceeded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_wait_is_reported_as_cancelled() {
@@ -69,6 +82,7 @@ async fn a_cancelled_wait_is_reported_as_cancelled() {
     let client = Client::builder()
         .endpoint(&endpoint)
         .owner("me")
+        .clock(Arc::new(NoWallTime))
         .random(Arc::new(ConstantBytes));
     let client = client.connect().await.expect("connected");
     let store = Arc::new(ServerStore::new(client, "dlock:"));
