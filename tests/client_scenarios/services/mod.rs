@@ -13,11 +13,13 @@
 //!                             via=HOST:PORT (uses a new client with this server)
 //! with NAME KEY               runs the work in a `with` block (Python) or with `withLock` (TypeScript, Java). It prints `told`
 //!                             when the lock is reported as lost
+//! using NAME KEY              the same with a scoped lock: `with` (Python), `await using` (TypeScript), try-with-resources (Java)
 //! cancel NAME                 lets the caller cancel
 //! return NAME, fail NAME      end the work, which goes on until then, also after it was told to stop
+//! abort NAME                  ends the work with the exception for a cancellation (Python, TypeScript, Java)
 //! succeed NAME                lets the work of a `run` unlock its lock with a success (Rust: `mark_finished`), and then return
 //! close                       closes the client, and then prints `closed`
-//! close_in NAME               the same, from inside the work of a `with`
+//! close_in NAME               the same, from inside the work of a `with` or `using`
 //!
 //! NAME queued AHEAD
 //! NAME began GRANT…           KEY=TOKEN/LOWEST_VALID/PREVIOUS_STATUS for each key
@@ -26,7 +28,7 @@
 //! NAME not_begun REASON TEXT  this and the following events only depend on the result of the call
 //! NAME interrupted REASON TEXT
 //! NAME finished ok|error|unconfirmed
-//! NAME cancelled              asyncio's `CancelledError`
+//! NAME cancelled              asyncio's `CancelledError`, or `KeyboardInterrupt`
 //! ```
 //!
 //! The agent writes the warnings of its client to standard error. `AGENT_TIMESTAMPS` works as in `../agent.rs`, for `began` and
@@ -53,6 +55,7 @@ mod blockages;
 mod blocks;
 mod chain_scene;
 mod chains;
+mod job_ids;
 mod known_ends;
 mod late_unlocks;
 mod leaders;
@@ -122,6 +125,7 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         each_signal_interrupts_a_job,
         a_cancelled_job_can_report_its_success,
     },
+    job_ids::{an_unexpanded_job_id_is_rejected},
     nesting::{a_deadlock_by_hand_is_named},
     several_keys::{
         keys_are_locked_in_the_order_of_their_bytes,
@@ -168,6 +172,12 @@ mod except_rust {
 /// Rust and Go have no blocks besides their callbacks.
 mod with_blocks {
     test_forms!(python: Python, asyncio: Asyncio, typescript: TypeScript, java: Java; [
-        blocks::{close_waits_for_a_block, close_inside_a_block_does_not_wait_for_it},
+        blocks::{
+            close_waits_for_a_block,
+            close_waits_for_a_scoped_lock,
+            close_inside_a_block_does_not_wait_for_it,
+            close_inside_a_scoped_lock_does_not_wait_for_it,
+            cancelled_work_leaves_promptly_in_an_outage,
+        },
     ]);
 }
