@@ -19,7 +19,7 @@ fn each_allowance_has_a_reason_and_a_use() {
     }
 
     for (name, text) in entries() {
-        let has_reason = text.contains("\n  No service can ") || text.contains("\n  Release ");
+        let has_reason = text.contains("\n  No service can ") || text.contains("\n  By design, ");
         assert!(has_reason, "{name} has no reason");
         assert!(judge.contains(&format!("{name:?}")), "the judge does not use {name}");
     }
