@@ -22,7 +22,7 @@ import ticketlock  # noqa: E402
 import ticketlock.aio  # noqa: E402
 
 PRELUDE = """
-import asyncio, atexit, contextlib, contextvars, signal, sys, threading
+import asyncio, atexit, contextlib, contextvars, sys, threading
 from concurrent.futures import ThreadPoolExecutor
 import ticketlock, ticketlock.aio
 client, aio = ticketlock.Client(), ticketlock.aio.Client()
@@ -186,7 +186,7 @@ class ExitTest(ProgramTest):
                 def work(*_):
                     print("held", flush=True)
                     sys.stdin.read()
-                    signal.raise_signal(signal.SIGINT)
+                    raise KeyboardInterrupt
                 try:
                     {call}
                 except KeyboardInterrupt:
