@@ -14,14 +14,11 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from ticketlock._inheritance import Uninherited
 from ticketlock._ticket import Ticket
 from ticketlock.errors import LockLost
-
-if TYPE_CHECKING:
-    from ticketlock._lock import Claim, Hold
+lazy from ticketlock._lock import Claim, Hold
 
 # The maximum number of enclosing locks that the server accepts in a request.
 ENCLOSING_KEYS_MAX = 100

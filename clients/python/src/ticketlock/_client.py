@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NoReturn, Protocol, cast
+from typing import NoReturn, Protocol, cast
 
 from ticketlock import _api, _holders, _options, _process
 from ticketlock._callers import Callers
@@ -29,10 +29,8 @@ from ticketlock._ticket import UNLOCKING, Done
 from ticketlock._workers import check_interpreter
 from ticketlock.errors import Error, LockLost, Unavailable, _Closed
 from ticketlock.info import LockInfo, Observation, Waiter
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
-    from ticketlock._lock import Claim, Hold
+lazy from ticketlock import _messages
+lazy from ticketlock._lock import Claim, Hold
 
 _log = logging.getLogger("ticketlock")
 # The maximum time that `close` waits for `on_*` callbacks, `run` callbacks, `with`

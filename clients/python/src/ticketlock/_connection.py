@@ -14,7 +14,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 from urllib.parse import SplitResult
 
 from ticketlock import _api, _process
@@ -31,9 +31,7 @@ from ticketlock._stalls import Stalls
 from ticketlock._store_check import StoreCheck, endpoints_to_check, server_too_old
 from ticketlock._tokens import LATE_TOKEN, TokenSource
 from ticketlock.errors import Error, Unavailable
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # The timeout for connecting and for a server's next response. It is measured in
 # `run_time`, which excludes the client's own stalls.

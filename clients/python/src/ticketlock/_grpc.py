@@ -11,16 +11,13 @@ import contextlib
 import ssl
 import struct
 from collections import deque
-from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, unquote
 
 from ticketlock import _api
 from ticketlock._headers import USER_AGENT
 from ticketlock._http2 import GoAway, Http2, Reset
 from ticketlock.errors import Error, Unavailable, _from_status
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 _MESSAGE_PREFIX = struct.Struct(">BI")
 # Bounds the memory that a misbehaving peer can consume. Even the state of a key with

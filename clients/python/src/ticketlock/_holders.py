@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
 from ticketlock import _api
 from ticketlock.info import Holder
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # Control characters, line separators and bidirectional controls, with which a holder's
 # name or metadata could forge a log line.

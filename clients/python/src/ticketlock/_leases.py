@@ -8,13 +8,10 @@ expired locks iterate over all locks.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from ticketlock import _api, _margins
 from ticketlock._ticket import Ticket
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # The fraction of a lease that the client relies on, because the client's and the
 # server's clock rates may differ by 1%.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import socket
 import ssl
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol, cast
 
 from ticketlock import _api, _remedies, _sockets
 from ticketlock._grpc import Channel
@@ -14,9 +14,7 @@ from ticketlock._servers import Failure, Servers
 from ticketlock._settings import Settings
 from ticketlock._workers import start_or_borrow_thread
 from ticketlock.errors import Error, Unavailable
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 OTHER_STORE = "the server at the cached address uses a different store"
 

@@ -14,7 +14,7 @@ import logging
 import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ticketlock import _api, _callers, _exits, _options, _process
 from ticketlock._client import Sessions, closed
@@ -24,10 +24,8 @@ from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Recipient, Ticket
 from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
-    from ticketlock._reports import Report
+lazy from ticketlock import _messages
+lazy from ticketlock._reports import Report
 
 _log = logging.getLogger("ticketlock")
 # The maximum time that a cancelled call waits for the server to acknowledge the

@@ -5,7 +5,7 @@ protocols have the same names as the messages in proto/ticketlock/v1, but only t
 fields that the client uses. A test compares them with the API descriptor. Enum values
 are integers.
 
-Import this module only under `TYPE_CHECKING`, so that it costs nothing at run time.
+Import this module with `lazy`, because only annotations refer to it.
 """
 
 from __future__ import annotations

@@ -13,14 +13,12 @@ import operator
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from numbers import Real
-from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat, TypedDict
+from typing import Any, NamedTuple, SupportsFloat, TypedDict
 
 from ticketlock import _api, _process
 from ticketlock.errors import Error, LockLost
 from ticketlock.info import ReleaseRequest, WaitDetails
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 Seconds = float | datetime.timedelta
 # The maximum value of `google.protobuf.Duration`.

@@ -9,12 +9,10 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ticketlock._ticket import Call
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # Calls beyond this limit wait in the client, so that a renewal never sits behind a long
 # queue on the server.

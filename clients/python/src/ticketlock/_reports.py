@@ -10,7 +10,7 @@ records facts, with the `on_*` methods of `Report`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ticketlock import _api, _holders
 from ticketlock._client import is_closed_error
@@ -18,10 +18,8 @@ from ticketlock._observer import Observer
 from ticketlock._process import clock
 from ticketlock.errors import Error
 from ticketlock.info import Holder, Observation
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
-    from ticketlock._lock import Claim
+lazy from ticketlock import _messages
+lazy from ticketlock._lock import Claim
 
 # The server's default limit for the names and values of a request's metadata.
 _METADATA_BYTES_MAX = 1024

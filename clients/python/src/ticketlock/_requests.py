@@ -9,7 +9,7 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ticketlock import _api, _margins
 from ticketlock._leases import Leases
@@ -31,9 +31,7 @@ from ticketlock._ticket import (
 )
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable, _from_status
 from ticketlock.info import ReleaseRequest
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 RETRY_SECONDS = 0.2
 # How long a new request waits for its first response while no server is reachable.

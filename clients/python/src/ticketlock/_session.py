@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import TYPE_CHECKING
 
 from ticketlock import _api
 from ticketlock._leases import Leases
@@ -31,9 +30,7 @@ from ticketlock._outbox import Outbox
 from ticketlock._requests import Notifications, Requests
 from ticketlock._ticket import GIVEN_UP, UNLOCKING, Call
 from ticketlock.errors import Error
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # The tick interval while the client waits for a server. However late a tick is, it adds
 # at most `_STEP_MAX_SECONDS` to `run_time`.

@@ -8,7 +8,7 @@ be another address of that server.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 from urllib.parse import SplitResult
 
 from ticketlock import _api
@@ -17,9 +17,7 @@ from ticketlock._loops import Loop
 from ticketlock._servers import Servers
 from ticketlock._settings import Settings
 from ticketlock.errors import Error, Unavailable
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # The other endpoints have 0.4 s to report their store ID, so a hung endpoint delays the
 # first connection that long. Counting steps keeps a blocked event loop from using up

@@ -10,14 +10,12 @@ import enum
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from ticketlock import _api, _holders, _process
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 # A completion callback, which receives an operation's result or exception.
 type Done[T] = Callable[[T | Exception], object]

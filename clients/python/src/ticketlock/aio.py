@@ -25,7 +25,7 @@ from collections.abc import (
 )
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Unpack, cast
+from typing import Any, Unpack, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports
 from ticketlock._attempt import attempt_in_task
@@ -54,9 +54,7 @@ from ticketlock.info import (  # noqa: F401
     WaitDetails,
     Waiter,
 )
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 __all__ = [
     "AlreadyDone",

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Unpack, cast
+from typing import Any, Unpack, cast
 
 from ticketlock import _bodies, _callers, _options, _process, _reports, aio
 from ticketlock._attempt import attempt_in_thread
@@ -31,9 +31,7 @@ from ticketlock._ticket import Done, Ticket
 from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, Observation
-
-if TYPE_CHECKING:
-    from ticketlock import _messages
+lazy from ticketlock import _messages
 
 
 class Client:
