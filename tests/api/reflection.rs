@@ -1,5 +1,7 @@
 //! Tests of gRPC reflection and health checks, which tools such as grpcurl use.
 
+use std::assert_matches;
+
 use prost::Message as _;
 use test_support::server::{TestServer, start_server};
 use test_support::wait::wait_until_async;
@@ -70,10 +72,7 @@ async fn resolves_error_details() {
     let server = start_server(ServerConfig::default()).await;
     for name in ["google.rpc.ErrorInfo", "google.rpc.RetryInfo"] {
         let answer = ask(&server, MessageRequest::FileContainingSymbol(name.into())).await;
-        assert!(
-            matches!(answer, MessageResponse::FileDescriptorResponse(_)),
-            "{answer:?}"
-        );
+        assert_matches!(answer, MessageResponse::FileDescriptorResponse(_));
     }
 }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "tests")]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -388,10 +389,7 @@ async fn a_session_has_limits_for_locks_and_waiters() {
     }
     session.send_calls([(3, lock_call("k3"))]);
     let (_, _, event) = session.next_event().await;
-    assert!(
-        matches!(&event, Event::Error(error) if error.reason == "TOO_MANY_LOCKS"),
-        "{event:?}"
-    );
+    assert_matches!(&event, Event::Error(error) if error.reason == "TOO_MANY_LOCKS");
     let mut waiting = TestSession::open(&mut locks, "b", 0).await;
     waiting.send_calls([(1, lock_call("k1")), (2, lock_call("k1")), (3, lock_call("k1"))]);
     let mut last = None;
@@ -401,10 +399,7 @@ async fn a_session_has_limits_for_locks_and_waiters() {
             last = Some(event);
         }
     }
-    assert!(
-        matches!(&last, Some(Event::Error(error)) if error.reason == "TOO_MANY_WAITERS"),
-        "{last:?}"
-    );
+    assert_matches!(&last, Some(Event::Error(error)) if error.reason == "TOO_MANY_WAITERS");
     drop((session, waiting));
     server.until_empty().await;
 }

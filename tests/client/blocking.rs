@@ -2,6 +2,7 @@
 
 #![expect(clippy::result_large_err, reason = "the work passes on the errors of the client")]
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -42,10 +43,7 @@ fn work_can_borrow_and_lock_further_keys() {
     });
 
     let is_refused = |error: &Error| error.reason() == "WOULD_WAIT";
-    assert!(
-        matches!(&result, Err(RunError::Failed(RunError::Failed(error))) if is_refused(error)),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(RunError::Failed(RunError::Failed(error))) if is_refused(error));
     assert_eq!(keys, ["a", "b"]);
 }
 
@@ -68,7 +66,7 @@ fn only_work_that_returns_ok_is_a_success() {
     let panicking = || client.run::<(), Error>("k", job, |_, _| resume_unwind(Box::new("a bug")));
     catch_unwind(AssertUnwindSafe(panicking)).expect_err("passed on");
     let failed = client.run("k", job, |_, _| Err::<(), _>("no"));
-    assert!(matches!(failed, Err(RunError::Failed("no"))), "{failed:?}");
+    assert_matches!(failed, Err(RunError::Failed("no")));
 
     assert_eq!(client.run("k", job, |_, _| Ok::<_, Error>(7)).expect("a success"), 7);
     assert_eq!(client.lock("k", job).expect_err("done").reason(), "ALREADY_DONE");
@@ -83,13 +81,10 @@ fn a_loss_reaches_the_work_and_its_nested_runs() {
         server.block_on(revoking).expect("a response");
         wait_until("the work is told to stop", || stop.is_requested());
         let nested = client.run("other", job, |_, _| Ok::<_, Error>(()));
-        assert!(matches!(nested, Err(RunError::NotBegun(_))), "{nested:?}");
+        assert_matches!(nested, Err(RunError::NotBegun(_)));
         client.lock("clean-up", job).map(drop)
     });
-    assert!(
-        matches!(result, Err(RunError::Interrupted { result: Ok(()), .. })),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(RunError::Interrupted { result: Ok(()), .. }));
 }
 
 /// The server does not answer, so the time shows that the drop has waited.

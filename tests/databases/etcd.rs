@@ -2,6 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+use std::assert_matches;
 use std::process::Command;
 use std::time::Duration;
 
@@ -165,10 +166,7 @@ async fn a_wrong_password_is_reported() {
     };
     assert!(newest(PASSWORD).await.is_ok());
     let error = newest("wrong").await.expect_err("the password is wrong");
-    assert!(
-        matches!(&error, DriverError::Failed(problem) if problem.contains("authentication failed")),
-        "{error:?}"
-    );
+    assert_matches!(&error, DriverError::Failed(problem) if problem.contains("authentication failed"));
 }
 
 /// Calls one method of the etcd client, and discards its response.

@@ -2,6 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+use std::assert_matches;
 use std::fs;
 use std::future::Future;
 use std::process::Command;
@@ -283,10 +284,7 @@ async fn settings_are_checked() {
     assert!(durability.contains("fsync=off"), "{durability}");
     let wrong = url(&database).replace(PASSWORD, "guess");
     let refused = PostgresDriver::new(&wrong).expect("a valid URL").newest().await;
-    assert!(
-        matches!(&refused, Err(DriverError::Failed(text)) if !text.contains("guess")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(DriverError::Failed(text)) if !text.contains("guess"));
     for (parameter, problem) in [
         ("prefix=A", "prefix may only contain"),
         ("sslmode=always", "sslmode must be one of"),
@@ -368,10 +366,7 @@ async fn encryption_is_not_skipped() {
     new_journal(&url(&database)).await;
     let encrypted = format!("{}?sslmode=verify-full", url(&database));
     let refused = PostgresDriver::new(&encrypted).expect("a valid URL").newest().await;
-    assert!(
-        matches!(&refused, Err(error) if error.to_string().contains("TLS")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(error) if error.to_string().contains("TLS"));
 }
 
 /// The start of a URL, its parameters, a variable of the environment, and a part of the expected error. The host

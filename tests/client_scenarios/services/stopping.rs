@@ -1,5 +1,6 @@
 //! Goal: work is told to stop before its unconfirmed lease ends, but only if a renewal has really failed.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -124,10 +125,7 @@ pub fn work_that_goes_on_after_a_loss_is_logged_once(form: Form) {
     wait_until("the client warns", || !scene.agent.logged("still running").is_empty());
     scene.end("fail stubborn", "interrupted");
     let warnings = scene.agent.logged("still running");
-    assert!(
-        matches!(&warnings[..], [only] if only.contains("stubborn-key")),
-        "{warnings:?}"
-    );
+    assert_matches!(&warnings[..], [only] if only.contains("stubborn-key"));
 }
 
 pub fn a_nested_call_names_the_stop_of_its_enclosing_work(form: Form) {

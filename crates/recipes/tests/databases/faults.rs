@@ -1,5 +1,6 @@
 //! Test cases with servers that are paused, killed or full, or refuse the client.
 
+use std::assert_matches;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -84,10 +85,7 @@ pub async fn locks_survive_a_pause_and_a_crash(kind: DatabaseKind) {
     let result = other
         .lock("k", LockOptions::default().with_deadline(deadline * 5))
         .await;
-    assert!(
-        matches!(result, Err(LockerError::DeadlineExceeded { .. })),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(LockerError::DeadlineExceeded { .. }));
     holder.unlock("k").await.expect("still held");
     assert!(waiting.await.expect("no panic") > token);
 }
@@ -105,15 +103,12 @@ pub async fn a_wrong_password_is_refused_and_not_printed(kind: DatabaseKind) {
     };
     let wrong = parse_config(&right.replace(PASSWORD, "guessed-7141"));
     let error = wrong.clone().build(&Stores::default()).await.expect_err("refused");
-    assert!(
-        matches!(
-            error,
-            ConfigError::Connect {
-                error: StoreError::Refused { .. },
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        ConfigError::Connect {
+            error: StoreError::Refused { .. },
+            ..
+        }
     );
     for text in [
         error.to_string(),

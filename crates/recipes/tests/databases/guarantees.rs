@@ -1,5 +1,6 @@
 //! Test cases for the guarantees of all stores.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,15 +51,12 @@ pub async fn a_late_unlock_releases_nobody_elses_lock(fixture: Arc<StoreFixture>
     second.lock("late", options()).await.expect("it expires");
     let token = second.fencing_token("late").expect("held");
     let late = first.unlock("late").await;
-    assert!(matches!(late, Err(LockerError::Lost { .. })), "{late:?}");
+    assert_matches!(late, Err(LockerError::Lost { .. }));
     let other = first.unlock("late").await;
-    assert!(
-        matches!(&other, Err(LockerError::LockByOther { owner, fencing_token, .. }) if owner == "second" && *fencing_token == token),
-        "{other:?}"
-    );
+    assert_matches!(&other, Err(LockerError::LockByOther { owner, fencing_token, .. }) if owner == "second" && *fencing_token == token);
     second.unlock("late").await.expect("still held");
     let free = second.unlock("late").await;
-    assert!(matches!(free, Err(LockerError::NotHeld { .. })), "{free:?}");
+    assert_matches!(free, Err(LockerError::NotHeld { .. }));
 }
 
 /// The application connects to the store in its runtime, and then blocks that for longer than a lease.
@@ -149,12 +147,9 @@ pub async fn an_owner_can_lock_again(fixture: Arc<StoreFixture>) {
     assert_eq!((&before.owner, before.token), (&after.owner, after.token));
     assert!(after.left > Duration::from_secs(500), "{after:?}");
     let refused = provider.lock(request("other", LONG)).await;
-    assert!(
-        matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == "me"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == "me");
     let refused = provider.unlock("again", "other").await;
-    assert!(matches!(refused, Err(ProviderError::LockByOther { .. })), "{refused:?}");
+    assert_matches!(refused, Err(ProviderError::LockByOther { .. }));
     provider.unlock("again", "me").await.expect("held by this owner");
     assert_eq!(
         provider.is_locked("again").await.expect("available"),
@@ -233,10 +228,7 @@ pub async fn server_features_are_refused_by_databases(fixture: Arc<StoreFixture>
             continue;
         }
         let error = result.expect_err("not supported");
-        assert!(
-            matches!(&error, LockerError::Failed { error: StoreError::Unsupported { feature: named, .. }, .. } if *named == feature),
-            "{error:?}"
-        );
+        assert_matches!(&error, LockerError::Failed { error: StoreError::Unsupported { feature: named, .. }, .. } if *named == feature);
     }
 }
 

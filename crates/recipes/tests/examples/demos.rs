@@ -1,5 +1,6 @@
 //! Runs the example programs in several processes that use the same lock, and stops or kills them.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -162,10 +163,7 @@ async fn a_killed_process_keeps_its_lock_until_its_lease_has_ended() {
     first.send_signal(Signal::KILL);
     assert!(!first.wait_for_exit().await.success());
     let kind = events.next().await.kind;
-    assert!(
-        matches!(kind, LockEventKind::Expired | LockEventKind::Disconnected),
-        "{kind:?}"
-    );
+    assert_matches!(kind, LockEventKind::Expired | LockEventKind::Disconnected);
     assert_eq!(events.next().await.kind, LockEventKind::Granted);
     second.wait_for_line("acquired").await;
     let waited = began.elapsed();

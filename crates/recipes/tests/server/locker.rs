@@ -1,5 +1,6 @@
 //! Tests of the `Locker` on a Ticketlock server.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,9 +103,6 @@ async fn a_cancelled_wait_is_reported_as_cancelled() {
     });
     cancelled.await.expect("a response");
     let ended = waiting.await.expect("no panic");
-    assert!(
-        matches!(&ended, Err(LockerError::Canceled { key }) if key == "r"),
-        "{ended:?}"
-    );
+    assert_matches!(&ended, Err(LockerError::Canceled { key }) if key == "r");
     drop(holding);
 }

@@ -1,5 +1,6 @@
 //! Tests of the lock provider and the workflow locks on a Ticketlock server.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -59,10 +60,7 @@ async fn retries_wait_in_the_queue() {
         ..options("k", "c")
     };
     let (began, refused) = (Instant::now(), provider.lock(impatient).await);
-    assert!(
-        matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == "b"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == "b");
     assert!(
         began.elapsed() >= Duration::from_millis(60),
         "it must wait for the time of all retries"
@@ -82,7 +80,7 @@ async fn an_expired_lock_is_not_held() {
     wait_for_lock(&observer, "k", |lock| lock.holders.is_empty()).await;
     assert!(!provider.is_locked("k").await.expect("a response").0);
     let refused = provider.refresh_lock("k", "a", Duration::from_secs(5)).await;
-    assert!(matches!(refused, Err(ProviderError::NotFound { .. })), "{refused:?}");
+    assert_matches!(refused, Err(ProviderError::NotFound { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,5 +178,5 @@ async fn a_manager_creates_and_closes_the_provider() {
     locked.expect("free").unlock().await.expect("held");
     manager.close().await.expect("closed");
     let refused = manager.workflow_lock_provider().lock_workflow_execution("1").await;
-    assert!(matches!(refused, Err(ProviderError::Closed)), "{refused:?}");
+    assert_matches!(refused, Err(ProviderError::Closed));
 }

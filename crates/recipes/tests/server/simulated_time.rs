@@ -1,5 +1,6 @@
 //! Tests of long leases and waits. They run in simulated time: the clock of the runtime advances as soon as all tasks wait.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -79,16 +80,10 @@ async fn a_template_lock_waits_for_ten_seconds() {
     let execution = workflows.lock_workflow_execution("7").await.expect("free");
     let began = Instant::now();
     let refused = workflows.lock_workflow_execution("7").await;
-    assert!(
-        matches!(refused, Err(ProviderError::AlreadyRunning { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(ProviderError::AlreadyRunning { .. }));
     assert!(began.elapsed() < Duration::from_secs(1));
     let refused = workflows.lock_workflow_template("7").await;
-    assert!(
-        matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == template.owner()),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(ProviderError::LockByOther { owner, .. }) if owner == template.owner());
     let waited = began.elapsed();
     assert!(
         waited >= Duration::from_secs(10) && waited < Duration::from_secs(11),
