@@ -1,10 +1,11 @@
 //! Tests of the `Locker` on a Ticketlock server.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_client::Client;
-use ticketlock_client::platform::Random;
+use ticketlock_client::platform::{BootClock, Clock, Random};
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::locker::{LockOptions, LockerConfig, LockerError};
 
@@ -59,6 +60,19 @@ impl Random for ConstantBytes {
     }
 }
 
+/// Leaves the random bytes of a request ID unchanged.
+struct NoWallTime;
+
+impl Clock for NoWallTime {
+    fn now(&self) -> Duration {
+        BootClock.now()
+    }
+
+    fn wall_time(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
 /// If another client cancels a waiting request, the caller gets the error `Canceled`, not `DeadlineExceeded`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_wait_is_reported_as_cancelled() {
@@ -69,6 +83,7 @@ async fn a_cancelled_wait_is_reported_as_cancelled() {
     let client = Client::builder()
         .endpoint(&endpoint)
         .owner("me")
+        .clock(Arc::new(NoWallTime))
         .random(Arc::new(ConstantBytes));
     let client = client.connect().await.expect("connected");
     let store = Arc::new(ServerStore::new(client, "dlock:"));
@@ -88,9 +103,6 @@ async fn a_cancelled_wait_is_reported_as_cancelled() {
     });
     cancelled.await.expect("a response");
     let ended = waiting.await.expect("no panic");
-    assert!(
-        matches!(&ended, Err(LockerError::Canceled { key }) if key == "r"),
-        "{ended:?}"
-    );
+    assert_matches!(&ended, Err(LockerError::Canceled { key }) if key == "r");
     drop(holding);
 }
