@@ -67,6 +67,7 @@ fn a_slow_clean_up_names_its_process() {
         .find(|line| line.contains("--tree is waiting up to"))
         .expect("a report");
     let (_, pid) = report.rsplit_once("pid ").expect("a process");
+    let (pid, _name) = pid.split_once(" (").expect("a name");
     let pid = Pid::from_raw(pid.parse().expect("a number")).expect("an id");
     kill_process(pid, Signal::KILL).expect("the process runs");
     check(&server, "lock k --wait 30s true", 0);

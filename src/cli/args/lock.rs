@@ -75,8 +75,8 @@ If the server stays unreachable until the lease is about to expire, the command'
 another client gets the lock. Processes started on its behalf by other programs (docker run, systemd-run, at, ssh) \
 cannot be terminated.
 
-If the command exits with a nonzero status, its background processes are terminated before the lock is released, \
-unless they were started with setsid or you pass --tree.
+If the command exits with a nonzero status, its background processes get --grace to finish, and are then terminated \
+before the lock is released, unless they were started with setsid or you pass --tree.
 
 Signals are forwarded to the command after 0.1s. A signal is delivered twice only if /bin/sh is missing or you send it \
 with pkill -f. Signals that are ignored when ticketlock starts are also ignored by the command, except for SIGPIPE. A \
@@ -206,6 +206,8 @@ pub struct LockArgs {
     ///
     /// The signal is also sent this long before the lease expires, `--max-hold` elapses or a `ticketlock revoke` takes
     /// effect, but within the last third of that limit. SIGKILL then follows up to 1s before the lock ends.
+    ///
+    /// If the command fails, its background processes get this long to finish before they are terminated.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub grace: Duration,
     /// True if `grace` is the user's choice, and not the default.

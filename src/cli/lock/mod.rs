@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::args::connection::HOST_FILE;
 use super::args::{LockArgs, OnLost};
 use super::exit;
-use super::output::{names_and_more, print_message, printable, printable_lines, short_duration};
+use super::output::{print_message, printable, printable_lines, short_duration};
 use super::signals::{self, ForwardedSignals};
 use super::supervisor::ipc::{CleanUp, Job};
 use acquire::{Refusal, command_line, connect, wait_for_lock};
@@ -135,6 +135,7 @@ fn job(client: &Client, guard: &Guard, ends: &KnownEnds<'_>, args: &LockArgs) ->
         variables: variables(client, guard),
         signal: Signal::from(args.signal).as_raw(),
         grace: ends.grace(),
+        finish_time: args.grace,
         deadline: (args.on_lost != OnLost::Ignore).then(|| ends.deadline()),
         waits_for_descendants: args.tree,
         clean_up_limit: args.is_grace_stated.then_some(args.grace),
@@ -326,6 +327,10 @@ async fn wait_for_command(
                     }
                 }
                 CommandEvent::SlowCleanUp(clean_up) => report_clean_up(args, &clean_up, messages),
+                CommandEvent::EndingLeftovers(processes) => report_leftovers(args, &processes, messages),
+                CommandEvent::StoppedWaiting { code, processes } => {
+                    exit_without_release(args, code, &processes, messages).await;
+                }
                 CommandEvent::Ended(code) => return CommandEnd { code: Some(code), lost_reason },
                 CommandEvent::SupervisorKilled => return CommandEnd { code: None, lost_reason },
             },
@@ -360,14 +365,34 @@ fn report_clean_up(args: &LockArgs, clean_up: &CleanUp, messages: &LogThread) {
         return;
     }
 
-    let pids = clean_up.pids.iter().map(ToString::to_string).collect();
     let text = format!(
-        "{}: the child process exited; --tree is waiting up to {} for the child's descendants to exit: pid {}",
+        "{}: the child process exited; --tree is waiting up to {} for the child's descendants to exit: {}",
         printable(&args.key),
         short_duration(clean_up.time_left),
-        names_and_more(pids, clean_up.total)
+        clean_up.processes
     );
     messages.write(move || print_message(&text));
+}
+
+fn report_leftovers(args: &LockArgs, processes: &str, messages: &LogThread) {
+    let text = format!(
+        "{}: the child process failed; terminating the processes that it left behind: {processes}",
+        printable(&args.key)
+    );
+    messages.write(move || print_message(&text));
+}
+
+/// Exits with `code`, and leaves the lock to expire because `processes` are still running.
+async fn exit_without_release(args: &LockArgs, code: u8, processes: &str, messages: &LogThread) {
+    let text = format!(
+        "{}: exiting without releasing the lock, because processes of another user are still running: {processes}. \
+         They can overlap with the next holder once the lease has expired, so kill them as root",
+        printable(&args.key)
+    );
+    messages.write(move || print_message(&text));
+    messages.flush().await;
+    // Skip the destructors, because those of the guard and the client would release the lock.
+    std::process::exit(code.into());
 }
 
 /// Prints why the lock was lost, and what is now happening to the command.

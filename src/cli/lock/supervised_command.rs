@@ -49,6 +49,11 @@ pub enum CommandEvent {
     /// The command has exited and a termination signal has arrived, in either order, but `--tree` is still holding the
     /// lock for its descendants.
     SlowCleanUp(CleanUp),
+    /// The command has failed, and these leftover processes are being terminated.
+    EndingLeftovers(String),
+    /// The command has failed with `code`, and a termination signal has ended the wait for `processes`, which cannot be
+    /// killed. The lock must not be released.
+    StoppedWaiting { code: u8, processes: String },
     /// The command has exited with this code, or was not started. Every descendant that the supervisor had to wait for
     /// has exited too.
     Ended(u8),
@@ -207,6 +212,8 @@ impl SupervisedCommand {
                     }
                 }
                 Message::SlowCleanUp(clean_up) => return CommandEvent::SlowCleanUp(clean_up),
+                Message::EndingLeftovers(processes) => return CommandEvent::EndingLeftovers(processes),
+                Message::StoppedWaiting { code, processes } => return CommandEvent::StoppedWaiting { code, processes },
                 Message::Ended(code) => return CommandEvent::Ended(code),
                 _ => return CommandEvent::Expiring,
             }
@@ -214,9 +221,7 @@ impl SupervisedCommand {
         // The supervisor was killed. Wait for it, because this process adopts its children only once it has exited.
         let _ = self.supervisor.wait().await;
         // Order: kill all processes before the caller releases the lock.
-        while !processes::kill_all() {
-            tokio::time::sleep(processes::KILL_PAUSE).await;
-        }
+        processes::kill_all().await;
         CommandEvent::SupervisorKilled
     }
 }

@@ -50,6 +50,11 @@ pub enum Message {
     /// From the supervisor: the command has exited and a termination signal has arrived, in either order, but `--tree`
     /// is still holding the lock for its descendants.
     SlowCleanUp(CleanUp),
+    /// From the supervisor: the command has failed, and these leftover processes are being terminated.
+    EndingLeftovers(String),
+    /// From the supervisor: the command has failed with `code`, and a termination signal has ended the wait for
+    /// `processes`, which cannot be killed. The lock must not be released.
+    StoppedWaiting { code: u8, processes: String },
     /// From the supervisor: the command has exited with this code, or was not started. Every descendant that the
     /// supervisor had to wait for has exited too.
     Ended(u8),
@@ -58,10 +63,8 @@ pub enum Message {
 /// The descendants that `--tree` is still waiting for after the command was told to stop and has exited.
 #[derive(Deserialize, Serialize)]
 pub struct CleanUp {
-    /// The PIDs of the first few processes.
-    pub pids: Vec<i32>,
-    /// The number of processes, including those not in `pids`.
-    pub total: u64,
+    /// The processes, as text for a message.
+    pub processes: String,
     /// The time left until the supervisor terminates them.
     pub time_left: Duration,
 }
@@ -90,6 +93,9 @@ pub struct Job {
     pub signal: i32,
     /// Time between that signal and SIGKILL.
     pub grace: Duration,
+    /// How long the leftover processes of a failed command may run before that signal. Unlike `grace`, it is not capped
+    /// by the TTL, because the lease is still renewed.
+    pub finish_time: Duration,
     /// True if the lock is held until the last descendant has exited (`--tree`).
     pub waits_for_descendants: bool,
     /// With `--tree` and an explicit `--grace`: how long leftover processes may clean up before they are killed. It can

@@ -13,6 +13,7 @@
 
 pub mod cleanup;
 pub mod ipc;
+mod leftovers;
 pub mod processes;
 mod relay;
 mod signal_probe;
@@ -36,6 +37,7 @@ use super::exit::block_on;
 use super::system::{self, Process, SignalSource};
 use super::{exit, signals};
 use ipc::{CleanUp, Deadline, Job, Message};
+use leftovers::LeftoverWait;
 use signal_probe::{SENDING_TIME, Witness};
 use start::start_command;
 
@@ -52,11 +54,6 @@ const READ_TIME: Duration = Duration::from_millis(20);
 const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
 /// A cleanup that takes longer than this is reported, because `ticketlock lock` would otherwise seem to ignore Ctrl-C.
 const SLOW_CLEAN_UP_TIME: Duration = Duration::from_secs(2);
-/// Bound: PIDs listed in the report of a slow cleanup.
-const PROCESSES_NAMED_MAX: usize = 5;
-/// After the command has failed, how long its leftover processes get to call `setsid` or to flush their output before
-/// they are asked to exit.
-const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// Two reports of a signal within this interval may refer to the same signal.
 const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
 
@@ -132,17 +129,21 @@ pub fn main() -> anyhow::Result<ExitCode> {
         }
     }
 
-    // Let go of stdout and stderr, so that a reader waiting for EOF is not delayed while we contact the server.
-    if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
-        rustix::stdio::dup2_stdout(&null)?;
-        rustix::stdio::dup2_stderr(&null)?;
-    }
+    let _ = close_outputs();
     block_on(async {
         if let Some(request) = request {
             request.abandon().await;
         }
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// Lets go of stdout and stderr, so that a supervisor that outlives `ticketlock lock` does not delay a reader's EOF.
+fn close_outputs() -> io::Result<()> {
+    let null = std::fs::File::options().write(true).open("/dev/null")?;
+    rustix::stdio::dup2_stdout(&null)?;
+    rustix::stdio::dup2_stderr(&null)?;
+    Ok(())
 }
 
 /// Runs the command in the process group `group`, and reports its exit code. `files` are the descriptors attached to
@@ -189,7 +190,9 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         unresolved_signals: 0,
         group,
         session,
-        spares_daemons: false,
+        leftovers: None,
+        signalled_at: None,
+        has_stopped_waiting: false,
         _connection: files.next(),
         ask_at: None,
         clean_up_start: None,
@@ -311,8 +314,12 @@ struct Supervisor<'a> {
     group: i32,
     /// POSIX session in which the command was started.
     session: i32,
-    /// True if processes in other sessions may outlive the lock, because the command has failed on its own.
-    spares_daemons: bool,
+    /// Set if the command has failed on its own, without `--tree`. Processes in other sessions then outlive the lock.
+    leftovers: Option<LeftoverWait>,
+    /// When `ticketlock lock` first received a termination signal that the command did not send. This includes Ctrl-C.
+    signalled_at: Option<Duration>,
+    /// True once [`Message::StoppedWaiting`] was sent.
+    has_stopped_waiting: bool,
     /// The connection to the server. The supervisor never uses it, but keeps it open in case `ticketlock lock` dies.
     _connection: Option<OwnedFd>,
     /// `None` if the command may keep running without the lock.
@@ -342,6 +349,10 @@ impl Supervisor<'_> {
     fn run(&mut self) -> u8 {
         loop {
             let now = BootClock.now();
+            // Order: before the check of the deadline, so that a known end does not turn the failure into a loss.
+            if self.leftovers_finish_by().is_some_and(|time| time <= now) {
+                self.end_leftovers(now);
+            }
             if self.kill_at.is_none()
                 && let Some(deadline) = self.deadline
                 && deadline.ask_at <= now
@@ -379,22 +390,25 @@ impl Supervisor<'_> {
                 .kill_at
                 .map(|time| self.deadline.map_or(time, |deadline| time.min(deadline.kill_at)));
             let is_killing = kill_at.is_some_and(|time| time <= now);
-            let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
-            let is_finished = if is_killing {
-                processes::kill(&Vec::from_iter(self.processes()))
-            } else {
-                !has_to_wait || self.processes().next().is_none()
-            };
-            if is_finished && let Some(code) = self.exit_code {
+            let remaining = self.awaited_processes();
+            if is_killing {
+                processes::kill(&remaining);
+            }
+            if remaining.is_empty()
+                && let Some(code) = self.exit_code
+            {
                 return code;
             }
+            self.stop_waiting_if_interrupted(&remaining);
 
             let poll_every = system::EXIT_CHECK_EVERY.filter(|_| self.exit_code.is_some());
             let poll_at = poll_every.map(|interval| now + interval);
             let clean_up_end = clean_up_end.filter(|end| *end > now);
             let expiring_at = self.deadline.map(|deadline| deadline.ask_at);
-            let deadlines = [kill_at.or(expiring_at), self.ask_at, clean_up_end, poll_at];
+            let finish_by = self.leftovers_finish_by();
+            let deadlines = [kill_at.or(expiring_at), self.ask_at, clean_up_end, finish_by, poll_at];
             let pause = match deadlines.into_iter().flatten().min() {
+                _ if is_killing => processes::kill_pause(&remaining),
                 Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
                 None => CHECK_EVERY,
             };
@@ -444,19 +458,25 @@ impl Supervisor<'_> {
                 } else if status.signaled() {
                     self.end_processes_by(BootClock.now() + self.job.grace);
                 } else if self.exit_code != Some(0) {
-                    self.end_workers();
+                    self.wait_for_leftovers();
                 }
             }
             SupervisorEvent::ChildEnded(pid, _) if Some(pid) == self.witness => self.witness = None,
             SupervisorEvent::ChildEnded(..) => {}
             SupervisorEvent::Message(Message::Connection, files) => self._connection = files.into_iter().next(),
             SupervisorEvent::Message(Message::Deadline(deadline), _) => self.deadline = Some(deadline),
-            SupervisorEvent::Message(Message::Lost, _) => self.end_processes_by(BootClock.now() + self.job.grace),
+            SupervisorEvent::Message(Message::Lost, _) => match &mut self.leftovers {
+                Some(leftovers) => leftovers.cut_short(),
+                None => self.end_processes_by(BootClock.now() + self.job.grace),
+            },
             SupervisorEvent::Message(Message::Signal(number, source), _) => {
                 let Some(signal) = Signal::from_named_raw(number) else {
                     return;
                 };
                 self.resolve_signal(signal, source);
+                if signals::is_termination(signal) && source != SignalSource::Command {
+                    self.signalled_at.get_or_insert(BootClock.now());
+                }
                 // Ctrl-C is not treated as a termination request for a foreground command, which decides for itself
                 // what happens to its descendants.
                 let is_in_foreground = || processes::group_of(self.command) == Some(self.group);
@@ -504,10 +524,19 @@ impl Supervisor<'_> {
 
     /// Returns the command and its descendants, as far as they are still alive and not spared.
     fn processes(&self) -> impl Iterator<Item = Process> {
-        let is_spared = |process: &Process| self.spares_daemons && process.session != self.session;
+        let is_spared = |process: &Process| self.leftovers.is_some() && process.session != self.session;
         system::descendants()
             .into_iter()
             .filter(move |process| Some(process.pid) != self.witness && !is_spared(process))
+    }
+
+    /// Returns the processes that have to exit before the lock is released, besides a command that is still running.
+    fn awaited_processes(&self) -> Vec<Process> {
+        if self.kill_at.is_some() || self.leftovers.is_some() || self.job.waits_for_descendants {
+            self.processes().collect()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Records a termination request if `signal` is a termination signal. If there has been such a request and the
@@ -539,7 +568,7 @@ impl Supervisor<'_> {
     /// Schedules the termination of the command's leftover processes. Signalling them waits until it is known which of
     /// them already received the same signal as the command.
     fn end_remaining_processes(&mut self) {
-        if self.kill_at.is_some() {
+        if self.kill_at.is_some() || self.leftovers.is_some() {
             return;
         }
 
@@ -552,17 +581,44 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Schedules the termination of the processes that a failed command has left in its session, because they would run
-    /// beside the retry on another host. `--tree` waits for them instead.
-    fn end_workers(&mut self) {
-        if self.kill_at.is_some() || self.job.waits_for_descendants {
-            return;
+    /// Starts a limited wait for the processes that a failed command has left in its session. `--tree` has no limit.
+    fn wait_for_leftovers(&mut self) {
+        if self.kill_at.is_none() && !self.job.waits_for_descendants {
+            self.leftovers = Some(LeftoverWait::start(BootClock.now(), self.job.finish_time));
         }
+    }
 
-        let ask_at = BootClock.now() + SETTLING_TIME;
-        self.spares_daemons = true;
-        self.ask_at = Some(ask_at);
-        self.kill_at = Some(ask_at + self.job.grace);
+    /// Returns when to terminate the leftover processes of a failed command, unless that has already begun.
+    fn leftovers_finish_by(&self) -> Option<Duration> {
+        let leftovers = self.leftovers.as_ref().filter(|_| self.kill_at.is_none())?;
+        Some(leftovers.finish_by(self.signalled_at, self.deadline))
+    }
+
+    /// Schedules the termination of a failed command's leftover processes, and tells `ticketlock lock` which they are.
+    fn end_leftovers(&mut self, now: Duration) {
+        self.ask_at = Some(now);
+        self.kill_at = Some(now + self.job.grace);
+
+        let remaining = Vec::from_iter(self.processes());
+        if !remaining.is_empty() {
+            let message = Message::EndingLeftovers(processes::describe(&remaining));
+            let _ = ipc::send(self.socket, &message, &[]);
+        }
+    }
+
+    /// Lets `ticketlock lock` exit if it was told to while it only waits for processes that cannot be killed. The
+    /// supervisor stays until they have exited, as it does if `ticketlock lock` is killed.
+    fn stop_waiting_if_interrupted(&mut self, remaining: &[Process]) {
+        if let (Some(leftovers), Some(code)) = (&self.leftovers, self.exit_code)
+            && leftovers.is_interrupted(self.signalled_at)
+            && !self.has_stopped_waiting
+            && processes::are_unkillable(remaining)
+        {
+            self.has_stopped_waiting = true;
+            let _ = close_outputs();
+            let processes = processes::describe(remaining);
+            let _ = ipc::send(self.socket, &Message::StoppedWaiting { code, processes }, &[]);
+        }
     }
 
     /// Sends the `--signal` signal to the processes that are not in `asked` yet. Spares the helpers that a signalled
@@ -597,12 +653,12 @@ impl Supervisor<'_> {
         }
         self.has_reported_clean_up = true;
 
-        let mut pids = Vec::from_iter(self.processes().map(|process| process.pid.as_raw_nonzero().get()));
-        let total = pids.len() as u64;
-        pids.truncate(PROCESSES_NAMED_MAX);
-        if total > 0 {
-            let time_left = limit.saturating_sub(elapsed);
-            let clean_up = CleanUp { pids, total, time_left };
+        let remaining = Vec::from_iter(self.processes());
+        if !remaining.is_empty() {
+            let clean_up = CleanUp {
+                processes: processes::describe(&remaining),
+                time_left: limit.saturating_sub(elapsed),
+            };
             let _ = ipc::send(self.socket, &Message::SlowCleanUp(clean_up), &[]);
         }
     }

@@ -134,6 +134,12 @@ fn list_processes() -> Vec<Process> {
     entries.flatten().filter_map(pid_of).filter_map(read_process).collect()
 }
 
+/// Returns the name of a process's program, without its arguments.
+pub fn name_of(pid: Pid) -> Option<String> {
+    let name = std::fs::read(format!("/proc/{}/comm", pid.as_raw_nonzero())).ok()?;
+    Some(String::from_utf8_lossy(&name).trim_end().to_owned())
+}
+
 /// Returns a process if it is alive.
 pub fn read_process(pid: Pid) -> Option<Process> {
     let text = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;

@@ -152,6 +152,13 @@ pub fn descendants() -> Vec<Process> {
     found
 }
 
+/// Returns the name of a process's program, without its arguments.
+pub fn name_of(pid: Pid) -> Option<String> {
+    let id = sysinfo::Pid::from_u32(pid.as_raw_pid().unsigned_abs());
+    let system = load(ProcessesToUpdate::Some(&[id]))?;
+    Some(system.process(id)?.name().to_string_lossy().into_owned())
+}
+
 /// Returns a process if it is alive.
 pub fn read_process(pid: Pid) -> Option<Process> {
     read_one(pid).map(|seen| seen.process)
@@ -225,11 +232,16 @@ fn read_one(pid: Pid) -> Option<SeenProcess> {
 
 /// Returns those of the selected processes that are alive.
 fn read_processes(selection: ProcessesToUpdate<'_>) -> Vec<SeenProcess> {
-    let Ok(mut system) = System::new() else {
+    let Some(system) = load(selection) else {
         return Vec::new();
     };
-    system.refresh_processes_specifics(selection, true, ProcessRefreshKind::nothing().without_tasks());
     system.processes().values().filter_map(convert).collect()
+}
+
+fn load(selection: ProcessesToUpdate<'_>) -> Option<System> {
+    let mut system = System::new().ok()?;
+    system.refresh_processes_specifics(selection, true, ProcessRefreshKind::nothing().without_tasks());
+    Some(system)
 }
 
 fn convert(listed: &sysinfo::Process) -> Option<SeenProcess> {
