@@ -2,12 +2,18 @@
 //
 // Build the client with `npm ci` in the parent directory, start a server, and run `npm ci && npm start` here.
 
-import { trace } from "@opentelemetry/api";
+import { context, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import {
+  CompositePropagator,
+  W3CBaggagePropagator,
+  W3CTraceContextPropagator,
+} from "@opentelemetry/core";
 import {
   InMemorySpanExporter,
-  NodeTracerProvider,
   SimpleSpanProcessor,
-} from "@opentelemetry/sdk-trace-node";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { register } from "prom-client";
 
 import { Client, NotAcquired } from "../dist/index.js";
@@ -15,18 +21,26 @@ import { observer } from "./tracing.js";
 
 // An application would export its spans to a collector instead.
 const exporter = new InMemorySpanExporter();
-const provider = new NodeTracerProvider({
-  spanProcessors: [new SimpleSpanProcessor(exporter)],
+const provider = new TracerProvider({
+  spanProcessors: [new SimpleSpanProcessor({ exporter })],
 });
-provider.register();
+trace.setGlobalTracerProvider(provider);
+context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+propagation.setGlobalPropagator(
+  new CompositePropagator({
+    propagators: [new W3CTraceContextPropagator(), new W3CBaggagePropagator()],
+  }),
+);
 
 const client = new Client(undefined, { observer });
 
-/** Runs `handler` in a new trace, as an instrumented HTTP server does for each request. */
+/** Runs `handler` in a new trace, as an instrumented HTTP server does for each request. The baggage stays out of the lock. */
 function handle(name: string, handler: () => Promise<void>): Promise<void> {
+  const headers = { baggage: "email=ann%40example.com" };
+  const request = propagation.extract(context.active(), headers);
   return trace
     .getTracer("example")
-    .startActiveSpan(name, { root: true }, (span) =>
+    .startActiveSpan(name, { root: true }, request, (span) =>
       handler().finally(() => span.end()),
     );
 }

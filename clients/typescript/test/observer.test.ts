@@ -313,7 +313,10 @@ test("in the example, the waiter's trace links to the holder's", async (t) => {
     'lock_wait_seconds_count{result="GRANTED"} 1\n',
     'lock_wait_seconds_count{result="WAIT_TIMEOUT"} 1\n',
     'lock_hold_seconds_count{result="SUCCESS"} 1\n',
+    'lock_wait_seconds_bucket{le="600",result="GRANTED"} 1\n',
+    'lock_hold_seconds_bucket{le="600",result="SUCCESS"} 1\n',
   ]) {
     assert(stdout.includes(text), `${text} is missing in:\n${stdout}`);
   }
+  assert.doesNotMatch(stdout, /baggage|example\.com/);
 });

@@ -13,6 +13,8 @@ use test_support::cli_server::ServerProcess;
 use ticketlock_client::{Client, Error};
 use tracing::{Instrument as _, info_span};
 
+const GUIDE: &str = include_str!("../../../docs/guides/tracing.md");
+
 #[derive(Clone, Debug, Default)]
 struct ExportedSpans(Arc<Mutex<Vec<SpanData>>>);
 
@@ -35,8 +37,30 @@ impl ExportedSpans {
 
 #[test]
 fn the_guide_shows_the_tested_code() {
-    let guide = include_str!("../../../docs/guides/tracing.md");
-    assert!(guide.contains(include_str!("telemetry.rs")));
+    assert!(GUIDE.contains(include_str!("telemetry.rs")));
+}
+
+/// An exporter that depends on another version of `metrics` compiles, but records nothing.
+#[test]
+fn the_guide_installs_the_tested_versions() {
+    let commands = GUIDE.lines().filter_map(|line| line.strip_prefix("cargo add "));
+    let pinned = Vec::from_iter(
+        commands
+            .flat_map(str::split_whitespace)
+            .filter_map(|word| word.split_once('@')),
+    );
+    assert_eq!(pinned.len(), 5, "{pinned:?}");
+
+    for (name, version) in pinned {
+        let mut manifest = include_str!("../../../Cargo.toml").lines();
+        let tested = manifest
+            .find(|line| line.starts_with(&format!("{name} = ")))
+            .expect("a dependency");
+        assert!(
+            tested.contains(&format!("\"{version}\"")),
+            "{name}@{version}, but {tested}"
+        );
+    }
 }
 
 /// Uses a child process, because the code installs a global subscriber and recorder.
@@ -97,6 +121,7 @@ async fn check_telemetry() {
         r#"lock_wait_seconds_count{result="GRANTED"} 2"#,
         r#"lock_wait_seconds_bucket{result="WAIT_TIMEOUT",le="0.1"} 0"#,
         r#"lock_wait_seconds_count{result="WAIT_TIMEOUT"} 1"#,
+        r#"lock_hold_seconds_bucket{result="SUCCESS",le="600"} 1"#,
         r#"lock_hold_seconds_count{result="SUCCESS"} 1"#,
     ] {
         assert!(metrics.contains(line), "{line} is missing: {metrics}");

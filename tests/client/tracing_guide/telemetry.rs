@@ -37,6 +37,6 @@ pub fn init_telemetry(provider: &SdkTracerProvider) -> Result<PrometheusHandle, 
     let traces = tracing_opentelemetry::layer().with_tracer(provider.tracer("shop"));
     let level = tracing_subscriber::filter::LevelFilter::INFO;
     tracing_subscriber::registry().with(level).with(traces).try_init()?;
-    let buckets = [0.001, 0.01, 0.1, 1.0, 10.0, 60.0];
+    let buckets = [0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0];
     Ok(PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()?)
 }

@@ -6,7 +6,7 @@ import unittest
 from typing import Any
 from unittest import mock
 
-from opentelemetry import trace
+from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -40,16 +40,19 @@ class TracingTest(unittest.TestCase):
             ticketlock.Client(server.grpc, observer=example["observe"])
         )
 
+        token = context.attach(baggage.set_baggage("email", "ann@example.com"))
         with tracer.start_as_current_span("slow request") as slow:
             lock = replica.lock("accounts/42")
+        context.detach(token)
         holder = slow.get_span_context()
         with (
             tracer.start_as_current_span("impatient request") as impatient,
             self.assertRaisesRegex(
                 ticketlock.NotAcquired, f"traceparent=00-{holder.trace_id:032x}-"
-            ),
+            ) as refusal,
         ):
             client.run("accounts/42", self.fail, wait_timeout=0.2)
+        self.assertNotIn("example.com", str(refusal.exception))
 
         def finish_slow_request(_: int) -> None:
             with trace.use_span(slow):
@@ -76,10 +79,13 @@ class TracingTest(unittest.TestCase):
             )
 
         for metric, result, count in [
-            ("lock_wait_seconds_count", "GRANTED", 2),
-            ("lock_wait_seconds_count", "WAIT_TIMEOUT", 1),
-            ("lock_hold_seconds_count", "SUCCESS", 2),
+            ("lock_wait_seconds", "GRANTED", 2),
+            ("lock_wait_seconds", "WAIT_TIMEOUT", 1),
+            ("lock_hold_seconds", "SUCCESS", 2),
         ]:
-            self.assertEqual(
-                REGISTRY.get_sample_value(metric, {"result": result}), count
+            labels = {"result": result}
+            total = REGISTRY.get_sample_value(f"{metric}_count", labels)
+            in_buckets = REGISTRY.get_sample_value(
+                f"{metric}_bucket", labels | {"le": "600.0"}
             )
+            self.assertEqual((total, in_buckets), (count, count))

@@ -24,9 +24,10 @@ func Observer(traces trace.TracerProvider, metrics prometheus.Registerer) func(c
 	propagator := propagation.TraceContext{}
 	// Keys are not labels, because their number is unbounded.
 	labels := []string{"result"}
+	buckets := []float64{0.001, 0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 120, 300, 600}
 	factory := promauto.With(metrics)
-	waits := factory.NewHistogramVec(prometheus.HistogramOpts{Name: "lock_wait_seconds", Help: "Time waited for a lock."}, labels)
-	holds := factory.NewHistogramVec(prometheus.HistogramOpts{Name: "lock_hold_seconds", Help: "Time a lock was held."}, labels)
+	waits := factory.NewHistogramVec(prometheus.HistogramOpts{Name: "lock_wait_seconds", Help: "Time waited for a lock.", Buckets: buckets}, labels)
+	holds := factory.NewHistogramVec(prometheus.HistogramOpts{Name: "lock_hold_seconds", Help: "Time a lock was held.", Buckets: buckets}, labels)
 
 	return func(ctx context.Context, event ticketlock.Observation) {
 		result := cmp.Or(event.Result, "GRANTED")

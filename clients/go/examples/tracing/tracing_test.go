@@ -68,6 +68,10 @@ func TestWaiterLinksToHolder(t *testing.T) {
 	for _, family := range families {
 		for _, metric := range family.Metric {
 			got = append(got, fmt.Sprint(family.GetName(), " ", metric.Label[0].GetValue(), " ", metric.Histogram.GetSampleCount()))
+			buckets := metric.Histogram.Bucket
+			if highest := buckets[len(buckets)-1].GetUpperBound(); highest < 600 {
+				t.Errorf("the buckets of %s end at %v s", family.GetName(), highest)
+			}
 		}
 	}
 	checkEqual(t, got, "lock_hold_seconds SUCCESS 1", "lock_wait_seconds GRANTED 1", "lock_wait_seconds WAIT_TIMEOUT 1")

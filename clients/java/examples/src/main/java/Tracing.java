@@ -32,9 +32,17 @@ final class Tracing implements Consumer<Observation> {
 
   Tracing(OpenTelemetry traces, PrometheusRegistry metrics) {
     tracer = traces.getTracer("ticketlock");
+    waits = histogram("lock_wait_seconds", metrics);
+    holds = histogram("lock_hold_seconds", metrics);
+  }
+
+  private static Histogram histogram(String name, PrometheusRegistry metrics) {
     // Keys are not labels, because their number is unbounded.
-    waits = Histogram.builder().name("lock_wait_seconds").labelNames("result").register(metrics);
-    holds = Histogram.builder().name("lock_hold_seconds").labelNames("result").register(metrics);
+    return Histogram.builder()
+        .name(name)
+        .labelNames("result")
+        .classicUpperBounds(0.001, 0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 120, 300, 600)
+        .register(metrics);
   }
 
   @Override

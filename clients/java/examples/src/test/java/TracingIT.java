@@ -73,6 +73,10 @@ class TracingIT {
             "lock_wait_seconds GRANTED 1",
             "lock_wait_seconds WAIT_TIMEOUT 1"),
         sampleCounts());
+    for (MetricSnapshot metric : metrics.scrape()) {
+      var buckets = ((HistogramSnapshot) metric).getDataPoints().getFirst().getClassicBuckets();
+      assertTrue(buckets.stream().anyMatch(bucket -> bucket.getUpperBound() == 600));
+    }
   }
 
   private List<String> sampleCounts() {
