@@ -6,6 +6,9 @@ from gitlab_runner import Docker, Kubernetes, OlderShell, Shell, Su
 from gitlab_runs import ONE_JOB, SEVERAL_JOBS, GitlabCiLocalRun, GitlabModelRun
 from project import KEY, Run
 
+# Like many servers and frameworks, this program exits with 0 on SIGTERM.
+GRACEFUL = """perl -e '$SIG{TERM} = sub { exit 0 }; $| = 1; print "is working\\n"; sleep 600'"""
+
 
 class GitlabCiLocalTest(cases.EmulatorCases):
     guide = cases.GITLAB_PAGE
@@ -65,6 +68,20 @@ class BashModelTest(cases.SignalCases):
         self.check_red(failed)
         self.assertEqual(failed.process.returncode, 3)
         self.check_red(self.start("v1", Changes(command="exit 79")), "exit code 79")
+
+    def test_only_a_success_that_skips_later_jobs_is_followed_by_a_pause(self) -> None:
+        for inputs, status, pauses in [
+            ({}, 0, True),
+            ({"sequence": "none", "once": "today"}, 0, True),
+            ({"sequence": "none"}, 0, False),
+            ({}, 3, False),
+        ]:
+            before = "mkdir bin; echo 'echo pause $1' >bin/sleep; chmod +x bin/sleep; PATH=$PWD/bin:$PATH"
+            changes = Changes(inputs, command=f"exit {status}", before=before)
+            run = self.start("v1", changes)
+            run.is_green()
+            self.assertEqual(run.process.returncode, status, run.log)
+            self.assertEqual("pause 2" in run.log, pauses, run.log)
 
     def test_a_command_with_several_lines_stops_at_a_failure(self) -> None:
         self.check_red(self.start("v1", Changes(command="false\n./deploy.sh")))
@@ -189,6 +206,16 @@ class KubernetesTest(cases.CancelCases):
         self.check_red(run)
         self.assertFalse((self.folder / "migrations").exists())
         self.check_end()
+
+    def test_a_cancelled_program_that_exits_with_0_is_no_success(self) -> None:
+        for inputs in {"sequence": "none", "once": "today"}, {"sequence": "commit"}:
+            with self.subTest(**inputs):
+                run = self.start("v2", Changes(inputs, command=GRACEFUL))
+                run.expect("is working")
+                run.cancel()
+                self.check_red(run)
+                self.assertRegex(self.failures(), rf"(?m)^failed .*{run.id}")
+                self.check_green(self.start("v1", Changes(inputs)))
 
 
 class DockerTest(KubernetesTest):

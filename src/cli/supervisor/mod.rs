@@ -154,16 +154,22 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         return Ok(());
     }
 
+    let mut witness = Witness::start().ok();
     let mut files = files.into_iter();
     let command = match start_command(&job, files.next()) {
         Ok(command) => command,
         Err(code) => {
+            if let Some(witness) = witness {
+                witness.stop();
+            }
             let _ = ipc::send(socket, &Message::Ended(code), &[]);
             return Ok(());
         }
     };
     let _ = ipc::send(socket, &Message::Started(command.as_raw_nonzero().get()), &[]);
-    let witness = Witness::start().ok();
+    if let Some(witness) = &mut witness {
+        witness.activate();
+    }
     let session = system::read_process(getpid()).map_or(0, |this| this.session);
 
     // Order: call `setsid` and `avoid_oom_killer` only after spawning the command and the witness, which would

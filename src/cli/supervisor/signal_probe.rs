@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use ticketlock_client::platform::{BootClock, Clock as _};
 
 use crate::cli::signals::FORWARDED;
@@ -23,9 +23,10 @@ use crate::cli::signals::FORWARDED;
 pub const SENDING_TIME: Duration = Duration::from_millis(100);
 /// The time that a process may need to report a signal on a busy machine.
 const REPORTING_TIME: Duration = Duration::from_secs(1);
-/// The witness's script. It traps the signals whose numbers are its arguments, and prints the number when one arrives.
-/// It also answers each input line with an empty line.
-const SCRIPT: &str = r#"for n; do trap "echo $n; s=1" $n; done; trap '' TSTP TTIN TTOU
+/// The witness's script. After its first input line, it traps the signals whose numbers are its arguments, and prints
+/// the number when one arrives. It answers each later line with an empty line.
+const SCRIPT: &str = r#"read -r line || exit
+for n; do trap "echo $n; s=1" $n; done; trap '' TSTP TTIN TTOU
 while :; do s=; if read -r line; then echo; elif [ -z "$s" ]; then exit; fi; done"#;
 
 /// The connection to a witness process, which exits when this process does.
@@ -48,6 +49,9 @@ enum Report {
 
 impl Witness {
     /// Starts the witness in the current process group. Fails on a system without a shell.
+    ///
+    /// Call this before starting the command. GitLab's Docker executor signals processes from the newest to the oldest,
+    /// and waits 6 s for one that survives. A newer witness would delay the command's signal by that long.
     pub fn start() -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         let reader = BufReader::new(socket.try_clone()?);
@@ -82,6 +86,18 @@ impl Witness {
             reports,
             valid_until: HashMap::new(),
         })
+    }
+
+    /// Lets the witness report signals. Call this once the command runs, because an earlier signal has not reached it.
+    pub fn activate(&mut self) {
+        // This fails if a signal has killed the witness, which then reports none.
+        let _ = self.socket.write_all(b"\n");
+    }
+
+    /// Kills and reaps the witness of a command that failed to start.
+    pub fn stop(self) {
+        let _ = kill_process(self.pid, Signal::KILL);
+        let _ = waitpid(Some(self.pid), WaitOptions::empty());
     }
 
     /// Returns true if the witness has also received the signal that `ticketlock lock` has received at `time`. Blocks
