@@ -47,6 +47,9 @@ OTHER_ACTION = {
 }
 # This step's shell would turn a SIGTERM into a success.
 FORGIVING = "trap 'exit 0' INT TERM\n./deploy.sh &\nwait"
+# Slow enough to be killed before it has an effect.
+SLOW_DEPLOY = "sleep 1; ./deploy.sh"
+WITHOUT_VARIABLES = 'exec env -i "TEST_RUN=$TEST_RUN"'
 KILLED = "::error.*the lock was lost, so the action killed a step"
 
 
@@ -334,6 +337,60 @@ class ModelTest(cases.SignalCases, ActionCases):
         self.force_unlock()
         self.check_red(run, KILLED)
         self.check_end()
+
+    def lose_lock_beside_background_steps(self, changes: Changes, *keys: str) -> Run:
+        """The job waits for a build from before the lock, so it does not see that the action kills its monitor."""
+        site = self.folder
+        build = f"while [ -e {site}/hold-build ]; do sleep 0.1; done"
+        monitor = f"echo $$ >{site}/pid; echo monitors >>{site}/events; sleep 600; true"
+        changes.unlocked_steps = [{"id": "build", "background": True, "run": build}]
+        changes.earlier_steps += [
+            {"id": "monitor", "background": True, "run": monitor},
+            {"wait": "build"},
+        ]
+        self.set_switch("hold-build")
+        run = self.start("v3", changes)
+        self.wait_for_event(run, "monitors")
+        (site / "events").write_text("")
+
+        for key in keys:
+            self.force_unlock(key)
+        pid = int((site / "pid").read_text())
+        wait_for("the end of the monitor", lambda: not read(pid, "cmdline"))
+        self.clear_switch("hold-build")
+        return run
+
+    def test_a_loss_in_a_background_step_also_fails_the_next_step(self) -> None:
+        changes = Changes(command=SLOW_DEPLOY, later_steps=self.final_steps())
+        changes.earlier_steps = [self.other_action()]
+        self.check_red(self.lose_lock_beside_background_steps(changes, KEY), KILLED)
+        self.check_final_steps("post starts", "post ends")
+        self.check_end()
+
+    def test_the_loss_of_two_locks_in_a_background_step(self) -> None:
+        changes = Changes(command=SLOW_DEPLOY, later_steps=self.final_steps())
+        changes.second_key = "deploy/db"
+        run = self.lose_lock_beside_background_steps(changes, KEY, "deploy/db")
+        self.check_red(run, KILLED)
+        self.check_final_steps()
+        self.check_end()
+
+    def test_a_step_without_variables_is_killed_after_a_background_step(self) -> None:
+        changes = Changes(command=f"{WITHOUT_VARIABLES} sh -c '{SLOW_DEPLOY}'")
+        changes.later_steps = [self.recording("always", "always()")]
+        self.check_red(self.lose_lock_beside_background_steps(changes, KEY), KILLED)
+        self.assertEqual(self.events(), ["always"])
+
+    def test_final_steps_run_if_they_or_the_killed_step_have_no_variables(self) -> None:
+        for killed, final in (WITHOUT_VARIABLES, ""), ("", WITHOUT_VARIABLES):
+            step = self.recording("always", "always()")
+            step["run"] = f"{final} sh -c '{step['run']}'"
+            (self.folder / "events").write_text("")
+            changes = Changes(command=f"{killed} ./deploy.sh", later_steps=[step])
+            run = self.start_and_hold("v1", changes)
+            self.force_unlock()
+            self.check_red(run, KILLED)
+            self.assertIn("always", self.events())
 
     def test_a_killed_keeper_is_red(self) -> None:
         run = self.start_and_hold("v1")

@@ -53,6 +53,8 @@ class Changes:
     variables: dict[str, Any] = field(default_factory=dict)
     # Further keys of the step that deploys.
     step: dict[str, Any] = field(default_factory=dict)
+    # Further steps before the one that acquires the lock.
+    unlocked_steps: list[dict[str, Any]] = field(default_factory=list)
     # Further steps just before the one that deploys, and after it.
     earlier_steps: list[dict[str, Any]] = field(default_factory=list)
     later_steps: list[dict[str, Any]] = field(default_factory=list)

@@ -3,6 +3,8 @@
 A step is `bash -e FILE`. Its input is an empty pipe. SIGALRM stands for the end of its `timeout-minutes`.
 A cancellation or timeout sends SIGINT only to the process of the step, SIGTERM after 7.5 s, and SIGKILL after further 2.5 s.
 The children of that process run on. Only after the post steps does the runner kill all processes with the job's RUNNER_TRACKING_ID.
+
+The failure and the variables of a step with `background: true` only count once a `wait` names it, or just before the post steps.
 """
 
 import contextlib
@@ -12,12 +14,22 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import yaml
 from project import kill_processes_with
+
+
+@dataclass
+class Result:
+    has_failed: bool
+    # The values that the step has written to each of the runner's files.
+    files: dict[str, dict[str, str]]
 
 
 class Job:
@@ -37,10 +49,16 @@ class Job:
         self.is_acquired = False
         self.must_stop_step = False
         self.masks: list[str] = []
+        self.threads = ThreadPoolExecutor(10)
+        # The background steps that the job has not waited for, by ID.
+        self.background: dict[str, Future[Result]] = {}
 
     def run(self) -> None:
         post_steps = []
         for step in self.steps:
+            if "wait" in step:
+                self.apply(self.background.pop(step["wait"]).result())
+                continue
             if not self.is_true(step.get("if", "success()")):
                 continue
             if "run" in step:
@@ -52,6 +70,8 @@ class Job:
             state = {f"STATE_{name}": it for name, it in files["GITHUB_STATE"].items()}
             post_steps.append((step, state))
 
+        for running in self.background.values():
+            self.apply(running.result())
         for step, state in reversed(post_steps):
             self.run_action("post", step, state)
         kill_processes_with("RUNNER_TRACKING_ID", self.tracking_id)
@@ -76,10 +96,15 @@ class Job:
         self.must_stop_step = True
 
     def run_script(self, step: dict[str, Any]) -> None:
-        (self.folder / "step").write_text(step["run"])
+        script = self.new_file()
+        script.write_text(step["run"])
         # This model does not evaluate the expressions in a step's variables.
         variables = {k: it for k, it in step.get("env", {}).items() if "${{" not in it}
-        self.run_with_files(["bash", "-e", self.folder / "step"], variables)
+        running = self.start_step(["bash", "-e", script], variables)
+        if step.get("background"):
+            self.background[step["id"]] = running
+            return
+        self.apply(running.result())
         if self.status == "failure" and step.get("continue-on-error"):
             self.status = "success"
 
@@ -99,29 +124,47 @@ class Job:
             if expression := re.fullmatch(r"\$\{\{ (.*) \}\}", value):
                 value = expressions[expression[1]]
             variables[f"INPUT_{name.upper()}"] = value
-        return self.run_with_files(["node", folder / action["runs"][stage]], variables)
+        command = ["node", folder / action["runs"][stage]]
+        result = self.start_step(command, variables).result()
+        self.apply(result)
+        return result.files
 
-    def run_with_files(
+    def new_file(self) -> Path:
+        descriptor, path = tempfile.mkstemp(dir=self.folder)
+        os.close(descriptor)
+        return Path(path)
+
+    def start_step(
         self, command: list[Any], variables: dict[str, str]
-    ) -> dict[str, dict[str, str]]:
-        """Runs a step, and reads the runner's files even if it has failed."""
+    ) -> Future[Result]:
         names = ["GITHUB_ENV", "GITHUB_OUTPUT", "GITHUB_STATE"]
-        for name in names:
-            (self.folder / name).write_text("")
-            variables[name] = str(self.folder / name)
-        self.run_process(command, variables)
-        self.variables.update(values_in(self.folder / "GITHUB_ENV"))
-        return {name: values_in(self.folder / name) for name in names}
-
-    def run_process(self, command: list[Any], variables: dict[str, str]) -> None:
+        files = {name: self.new_file() for name in names}
+        paths = {name: str(file) for name, file in files.items()}
         process = subprocess.Popen(
             command,
-            env=self.variables | variables,
+            env=self.variables | variables | paths,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
         )
+
+        def finish() -> Result:
+            has_failed = self.supervise(process)
+            return Result(
+                has_failed, {name: values_in(it) for name, it in files.items()}
+            )
+
+        return self.threads.submit(finish)
+
+    def apply(self, result: Result) -> None:
+        """The runner takes a step's variables even if the step has failed."""
+        self.variables.update(result.files["GITHUB_ENV"])
+        if result.has_failed and self.status == "success":
+            self.status = "failure"
+
+    def supervise(self, process: subprocess.Popen[str]) -> bool:
+        """Waits for a step, and returns true if it has failed."""
         assert process.stdin
         process.stdin.close()
         reader = threading.Thread(target=self.copy_log, args=[process], daemon=True)
@@ -135,10 +178,9 @@ class Job:
             process.terminate()
             wait(process, 2.5)
             process.kill()
-        if process.wait() != 0 and self.status == "success":
-            self.status = "failure"
         # Children can keep the output open.
         reader.join(5)
+        return process.wait() != 0
 
     def copy_log(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout

@@ -66,6 +66,7 @@ def workflow_with(changes: Changes) -> dict[str, Any]:
         }
     deploy.update(changes.step)
     job["steps"][-1:] = [*changes.earlier_steps, deploy, *changes.later_steps]
+    job["steps"][1:1] = changes.unlocked_steps
     if changes.before:
         job["steps"].insert(1, {"run": changes.before})
     if changes.is_bare:

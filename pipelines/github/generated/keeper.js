@@ -7990,6 +7990,11 @@ function isStep(status, steps) {
   }
   return lockIdsOf(pid).includes(steps.lockId) || mayHaveLostMark(status, steps);
 }
+function hasEarlierStep({ parent, startTicks }) {
+  return allProcesses().some(
+    (it) => it.parent === parent && it.startTicks < startTicks && variableOf(it.pid, "GITHUB_ENV") !== void 0
+  );
+}
 function lockIdsOf(pid) {
   return variableOf(pid, LOCK_IDS)?.split(",") ?? [];
 }
@@ -8050,6 +8055,7 @@ var POLL_MS2 = 5;
 var SUSPEND_MS = 100;
 var GRACE_MAX_MS = 4e3;
 var KILLED = "step-killed";
+var NOT_EXPORTED = "loss-not-exported";
 var LOCK_LOST = "TICKETLOCK_LOCK_LOST";
 var Interruption = class {
   constructor(steps, folder) {
@@ -8058,58 +8064,87 @@ var Interruption = class {
   }
   steps;
   folder;
-  /** The step that this keeper has killed, and the processes that the step was waiting for. */
+  /** The steps that this keeper has killed, and the processes that they were waiting for. */
   killed = [];
+  /** True if a step from before the lock was still running at the loss, so that the job can be waiting for it. */
+  hadEarlierStep = false;
+  /** True once no step that needs the lock can start any more. */
+  isJobStopped = false;
   /** Whether this keeper, or that of another lock in the job, has killed a step that ran under this lock. */
   get hasKilledStep() {
-    return existsSync2(join2(this.folder, KILLED));
+    return this.hasMark(KILLED);
   }
   /**
-   * Kills a step, and ends the processes of the steps so far before `leaseEnd`, a time from `performance.now`. Stops
-   * looking for a step when `jobEnded` is aborted.
+   * Kills steps, and ends the processes of the steps so far before `leaseEnd`, a time from `performance.now`. Stops
+   * looking for steps when `jobEnded` is aborted.
    */
   async run(leaseEnd, jobEnded) {
-    if (await this.tryKillStep()) {
-      return this.endProcesses(leaseEnd);
-    }
-    const earlier = this.endProcesses(leaseEnd);
-    while (!jobEnded.aborted && !await this.tryKillStep()) {
+    this.hadEarlierStep = hasEarlierStep(this.steps);
+    await this.killSteps();
+    let ended = this.endProcesses(leaseEnd);
+    while (!this.isJobStopped && !jobEnded.aborted) {
       await sleep4(POLL_MS2);
+      if (await this.killSteps()) {
+        ended = ended.then(() => this.endProcesses(leaseEnd));
+      }
     }
-    await earlier;
-    await this.endProcesses(leaseEnd);
+    await ended;
   }
-  /** Returns false if a step that needs the lock can still start. */
-  async tryKillStep() {
-    const running = allProcesses().filter((it) => isStep(it, this.steps));
-    if (this.hasKilledStep) {
-      return true;
+  /** Kills the running steps that need the lock, and returns true if there were any. */
+  async killSteps() {
+    const running = allProcesses().filter(
+      (it) => isStep(it, this.steps) && !this.wasKilled(it)
+    );
+    const followsKill = this.hasKilledStep;
+    if (this.hasMark(NOT_EXPORTED)) {
+      this.isJobStopped = true;
+      return false;
     }
-    const results = await Promise.all(running.map((it) => this.tryKill(it)));
+    const results = await Promise.all(
+      running.map((it) => this.tryKill(it, followsKill))
+    );
     return results.includes(true);
   }
-  async tryKill(step) {
+  async tryKill(step, followsKill) {
     if (!await suspend(step)) {
       return false;
     }
-    if (isPostStep(step.pid)) {
+    const file = variableOf(step.pid, "GITHUB_ENV");
+    if (argumentsOf(step.pid).length === 0) {
       send(step.pid, "SIGCONT");
-      return true;
+      return false;
+    }
+    const knowsOfLoss = followsKill && !!variableOf(step.pid, LOCK_LOST);
+    const mayKnowOfLoss = followsKill && !file && !this.hadEarlierStep;
+    if (knowsOfLoss || mayKnowOfLoss || isPostStep(step.pid)) {
+      this.isJobStopped = true;
+      send(step.pid, "SIGCONT");
+      return false;
     }
     this.killed.push(...this.withChildren([step], allProcesses()));
-    this.markKilled(step);
-    exportLoss(step);
+    if (!exportLoss(file)) {
+      this.mark(step, NOT_EXPORTED);
+    }
+    this.mark(step, KILLED);
     send(step.pid, "SIGKILL");
     return true;
   }
+  wasKilled({ pid, startTicks }) {
+    return this.killed.some(
+      (it) => it.pid === pid && it.startTicks === startTicks
+    );
+  }
   /** Tells the keepers of all the step's locks. In an outage, each of them would otherwise kill a step. */
-  markKilled({ pid }) {
+  mark({ pid }, name) {
     for (const lockId of [this.steps.lockId, ...lockIdsOf(pid)]) {
       try {
-        writeFileSync2(join2(dirname2(this.folder), lockId, KILLED), "");
+        writeFileSync2(join2(dirname2(this.folder), lockId, name), "");
       } catch {
       }
     }
+  }
+  hasMark(name) {
+    return existsSync2(join2(this.folder, name));
   }
   endProcesses(leaseEnd) {
     const leftMs = leaseEnd - performance.now();
@@ -8119,20 +8154,19 @@ var Interruption = class {
     );
     return endAll(() => this.findProcesses(), graceMs);
   }
-  /** Returns the processes of the killed step and of earlier steps. Those of later steps must keep running. */
+  /** Returns the processes of the killed steps and of earlier steps. Those of later steps must keep running. */
   findProcesses() {
     const leftovers = findLeftovers(this.steps).map(({ pid }) => pid);
     const processes = allProcesses();
-    const wasKilled = ({ pid, startTicks }) => this.killed.some((it) => it.pid === pid && it.startTicks === startTicks);
     const isInRunningStep = (status) => {
       if (isStep(status, this.steps)) {
-        return !wasKilled(status);
+        return !this.wasKilled(status);
       }
       const parent = processes.find(({ pid }) => pid === status.parent);
       return parent !== void 0 && isInRunningStep(parent);
     };
     const roots = processes.filter(
-      (status) => wasKilled(status) || leftovers.includes(status.pid) && !isInRunningStep(status)
+      (status) => this.wasKilled(status) || leftovers.includes(status.pid) && !isInRunningStep(status)
     );
     return this.withChildren(roots, processes);
   }
@@ -8145,13 +8179,15 @@ var Interruption = class {
     return [...family];
   }
 };
-function exportLoss(step) {
-  const file = variableOf(step.pid, "GITHUB_ENV");
+function exportLoss(file) {
+  if (!file) {
+    return false;
+  }
   try {
-    if (file) {
-      exportVariableOfStep(file, LOCK_LOST, "true");
-    }
+    exportVariableOfStep(file, LOCK_LOST, "true");
+    return true;
   } catch {
+    return false;
   }
 }
 async function suspend({ pid }) {

@@ -1,7 +1,11 @@
 // Interrupts the job when its lock is lost.
 //
 // An action cannot cancel its job. It can only make a step fail, after which the runner skips all steps except for
-// `failure()`, `always()` and post steps. So exactly one step is killed: the running one, or else the next one.
+// `failure()`, `always()` and post steps. So the running steps are killed, or else the next one.
+//
+// But the runner ignores the failure of a step with `background: true` until the job waits for that step, and it defers
+// the step's variables in the same way. So each killed step exports LOCK_LOST, and new steps are killed until one has
+// that variable, which shows that the runner has seen a failure.
 
 import { existsSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -10,6 +14,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isPostStep } from "./manifest.js";
 import {
   allProcesses,
+  argumentsOf,
   send,
   statusOf,
   variableOf,
@@ -19,6 +24,7 @@ import { exportVariableOfStep } from "./runner.js";
 import {
   endAll,
   findLeftovers,
+  hasEarlierStep,
   isInBackground,
   isStep,
   lockIdsOf,
@@ -33,12 +39,18 @@ const SUSPEND_MS = 100;
 const GRACE_MAX_MS = 4_000;
 /** This file in a keeper's folder says that a step under its lock has been killed. */
 const KILLED = "step-killed";
+/** This file in a keeper's folder says that a killed step could not export LOCK_LOST, so later steps will lack it. */
+const NOT_EXPORTED = "loss-not-exported";
 /** The variable that tells later steps about the loss. The action cannot change its outputs after its main step. */
 const LOCK_LOST = "TICKETLOCK_LOCK_LOST";
 
 export class Interruption {
-  /** The step that this keeper has killed, and the processes that the step was waiting for. */
+  /** The steps that this keeper has killed, and the processes that they were waiting for. */
   private readonly killed: Status[] = [];
+  /** True if a step from before the lock was still running at the loss, so that the job can be waiting for it. */
+  private hadEarlierStep = false;
+  /** True once no step that needs the lock can start any more. */
+  private isJobStopped = false;
 
   constructor(
     private readonly steps: Steps,
@@ -47,65 +59,97 @@ export class Interruption {
 
   /** Whether this keeper, or that of another lock in the job, has killed a step that ran under this lock. */
   get hasKilledStep(): boolean {
-    return existsSync(join(this.folder, KILLED));
+    return this.hasMark(KILLED);
   }
 
   /**
-   * Kills a step, and ends the processes of the steps so far before `leaseEnd`, a time from `performance.now`. Stops
-   * looking for a step when `jobEnded` is aborted.
+   * Kills steps, and ends the processes of the steps so far before `leaseEnd`, a time from `performance.now`. Stops
+   * looking for steps when `jobEnded` is aborted.
    */
   async run(leaseEnd: number, jobEnded: AbortSignal): Promise<void> {
-    if (await this.tryKillStep()) {
-      return this.endProcesses(leaseEnd);
-    }
+    this.hadEarlierStep = hasEarlierStep(this.steps);
+    await this.killSteps();
+    // Even if no step was running, earlier ones may have left processes that cannot wait for the next step.
+    let ended = this.endProcesses(leaseEnd);
 
-    // Earlier steps may have left processes running, which cannot wait for the next step.
-    const earlier = this.endProcesses(leaseEnd);
-    while (!jobEnded.aborted && !(await this.tryKillStep())) {
+    while (!this.isJobStopped && !jobEnded.aborted) {
       await sleep(POLL_MS);
+      if (await this.killSteps()) {
+        ended = ended.then(() => this.endProcesses(leaseEnd));
+      }
     }
-    await earlier;
-    await this.endProcesses(leaseEnd);
+    await ended;
   }
 
-  /** Returns false if a step that needs the lock can still start. */
-  private async tryKillStep(): Promise<boolean> {
-    const running = allProcesses().filter((it) => isStep(it, this.steps));
-    // Order: check after the search. Otherwise, it could find the `failure()` step that follows another keeper's kill.
-    if (this.hasKilledStep) {
-      return true;
+  /** Kills the running steps that need the lock, and returns true if there were any. */
+  private async killSteps(): Promise<boolean> {
+    const running = allProcesses().filter(
+      (it) => isStep(it, this.steps) && !this.wasKilled(it),
+    );
+    // Order: read the marks after the search, which can find the `failure()` step that follows another keeper's kill.
+    const followsKill = this.hasKilledStep;
+    if (this.hasMark(NOT_EXPORTED)) {
+      this.isJobStopped = true;
+      return false;
     }
-    const results = await Promise.all(running.map((it) => this.tryKill(it)));
+    const results = await Promise.all(
+      running.map((it) => this.tryKill(it, followsKill)),
+    );
     return results.includes(true);
   }
 
-  private async tryKill(step: Status): Promise<boolean> {
+  private async tryKill(step: Status, followsKill: boolean): Promise<boolean> {
     if (!(await suspend(step))) {
       return false;
     }
-    if (isPostStep(step.pid)) {
+    const file = variableOf(step.pid, "GITHUB_ENV");
+    // Order: check this after reading the variable, which vanishes when another keeper kills the step.
+    if (argumentsOf(step.pid).length === 0) {
       send(step.pid, "SIGCONT");
-      return true;
+      return false;
+    }
+
+    // Before the first kill, the variable can only be about a lock that the job lost before it acquired this one.
+    const knowsOfLoss = followsKill && !!variableOf(step.pid, LOCK_LOST);
+    // A process without a step's variables can be a `failure()` step that has cleared them, or a helper of the runner,
+    // such as `docker pull`. Assume so unless the job can have been waiting for a step that was not killed.
+    const mayKnowOfLoss = followsKill && !file && !this.hadEarlierStep;
+    if (knowsOfLoss || mayKnowOfLoss || isPostStep(step.pid)) {
+      this.isJobStopped = true;
+      send(step.pid, "SIGCONT");
+      return false;
     }
 
     // Order: record the children while they still have their parent.
     this.killed.push(...this.withChildren([step], allProcesses()));
-    this.markKilled(step);
-    exportLoss(step);
+    if (!exportLoss(file)) {
+      this.mark(step, NOT_EXPORTED);
+    }
+    this.mark(step, KILLED);
     // A shell could trap any other signal, and exit with 0.
     send(step.pid, "SIGKILL");
     return true;
   }
 
+  private wasKilled({ pid, startTicks }: Status): boolean {
+    return this.killed.some(
+      (it) => it.pid === pid && it.startTicks === startTicks,
+    );
+  }
+
   /** Tells the keepers of all the step's locks. In an outage, each of them would otherwise kill a step. */
-  private markKilled({ pid }: Status): void {
+  private mark({ pid }: Status, name: string): void {
     for (const lockId of [this.steps.lockId, ...lockIdsOf(pid)]) {
       try {
-        writeFileSync(join(dirname(this.folder), lockId, KILLED), "");
+        writeFileSync(join(dirname(this.folder), lockId, name), "");
       } catch {
         // That keeper has exited.
       }
     }
+  }
+
+  private hasMark(name: string): boolean {
+    return existsSync(join(this.folder, name));
   }
 
   private endProcesses(leaseEnd: number): Promise<void> {
@@ -117,23 +161,21 @@ export class Interruption {
     return endAll(() => this.findProcesses(), graceMs);
   }
 
-  /** Returns the processes of the killed step and of earlier steps. Those of later steps must keep running. */
+  /** Returns the processes of the killed steps and of earlier steps. Those of later steps must keep running. */
   private findProcesses(): Status[] {
     const leftovers = findLeftovers(this.steps).map(({ pid }) => pid);
     const processes = allProcesses();
-    const wasKilled = ({ pid, startTicks }: Status): boolean =>
-      this.killed.some((it) => it.pid === pid && it.startTicks === startTicks);
 
     const isInRunningStep = (status: Status): boolean => {
       if (isStep(status, this.steps)) {
-        return !wasKilled(status);
+        return !this.wasKilled(status);
       }
       const parent = processes.find(({ pid }) => pid === status.parent);
       return parent !== undefined && isInRunningStep(parent);
     };
     const roots = processes.filter(
       (status) =>
-        wasKilled(status) ||
+        this.wasKilled(status) ||
         (leftovers.includes(status.pid) && !isInRunningStep(status)),
     );
     return this.withChildren(roots, processes);
@@ -152,15 +194,19 @@ export class Interruption {
   }
 }
 
-/** Lets a rollback, which the failure of the suspended `step` is about to start, see that the lock is gone. */
-function exportLoss(step: Status): void {
-  const file = variableOf(step.pid, "GITHUB_ENV");
+/**
+ * Lets a rollback, which the failure of a step is about to start, see that the lock is gone. `file` is that step's
+ * GITHUB_ENV. Returns false if the step has none, or if it is in another container.
+ */
+function exportLoss(file: string | undefined): boolean {
+  if (!file) {
+    return false;
+  }
   try {
-    if (file) {
-      exportVariableOfStep(file, LOCK_LOST, "true");
-    }
+    exportVariableOfStep(file, LOCK_LOST, "true");
+    return true;
   } catch {
-    // The file is in another container. The step has to be killed regardless.
+    return false;
   }
 }
 

@@ -99,6 +99,16 @@ export function isStep(status: Status, steps: Steps): boolean {
   );
 }
 
+/** Returns true if a step that started before the lock is still running, as one with `background: true` can be. */
+export function hasEarlierStep({ parent, startTicks }: Steps): boolean {
+  return allProcesses().some(
+    (it) =>
+      it.parent === parent &&
+      it.startTicks < startTicks &&
+      variableOf(it.pid, "GITHUB_ENV") !== undefined,
+  );
+}
+
 export function lockIdsOf(pid: number): string[] {
   return variableOf(pid, LOCK_IDS)?.split(",") ?? [];
 }
