@@ -2580,9 +2580,9 @@ pub mod lock_service_client {
     /// - Make at most 50 concurrent calls on a connection. Proxies allow as few as 100 streams, and gRPC queues the rest, so
     ///   waiters could block the `Unlock` that they are waiting for.
     ///
-    /// By default, a connection can have 240 open `Lock`, `Session` and watch streams in total. At this limit, only new
-    /// `Lock` and watch streams fail, with RESOURCE_EXHAUSTED / TOO_MANY_STREAMS. Open another connection, or
-    /// multiplex locks over `Session`.
+    /// By default, a connection can have 4,080 open `Lock`, `Session` and watch streams in total, of which 240 can be watches.
+    /// At these limits, new `Lock` and watch streams fail with RESOURCE_EXHAUSTED / TOO_MANY_STREAMS. Open another
+    /// connection, or multiplex locks over `Session`.
     ///
     /// If the server requires an access token, send the `authorization: Bearer TOKEN` metadata with every call.
     #[derive(Debug, Clone)]
@@ -3142,9 +3142,9 @@ pub mod lock_service_server {
     /// - Make at most 50 concurrent calls on a connection. Proxies allow as few as 100 streams, and gRPC queues the rest, so
     ///   waiters could block the `Unlock` that they are waiting for.
     ///
-    /// By default, a connection can have 240 open `Lock`, `Session` and watch streams in total. At this limit, only new
-    /// `Lock` and watch streams fail, with RESOURCE_EXHAUSTED / TOO_MANY_STREAMS. Open another connection, or
-    /// multiplex locks over `Session`.
+    /// By default, a connection can have 4,080 open `Lock`, `Session` and watch streams in total, of which 240 can be watches.
+    /// At these limits, new `Lock` and watch streams fail with RESOURCE_EXHAUSTED / TOO_MANY_STREAMS. Open another
+    /// connection, or multiplex locks over `Session`.
     ///
     /// If the server requires an access token, send the `authorization: Bearer TOKEN` metadata with every call.
     #[derive(Debug)]

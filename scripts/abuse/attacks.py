@@ -289,6 +289,23 @@ def unread_requests(address, _http):
     threading.Event().wait()
 
 
+def open_calls(address, _http):
+    """Starts as many calls as HTTP/2 allows on 100 connections, and completes none of them."""
+    calls = b"".join(open_stream(stream, b"Lock", b"\0") for stream in range(1, 2 * 4096, 2))
+    ready()
+    connections = []
+    for _ in range(100):
+        connection = tcp(address)
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0))
+        connection.recv(1000)
+        try:
+            connection.sendall(calls)
+        except OSError:
+            pass
+        connections.append(connection)
+    threading.Event().wait()
+
+
 def silent(address, http):
     """Opens 1,100 connections to each port, and sends nothing."""
     ready()
@@ -330,7 +347,8 @@ def metrics(_address, http):
 
 
 ALL = [
-    heartbeats, reads, shared_key, absent_waiters, listings, watches, unread, holds, resets, lost_locks, unread_requests, silent, slow_handshakes, metrics,
+    heartbeats, reads, shared_key, absent_waiters, listings, watches, unread, holds, resets, lost_locks, unread_requests, open_calls,
+    silent, slow_handshakes, metrics,
 ]
 
 if __name__ == "__main__":

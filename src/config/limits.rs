@@ -94,7 +94,8 @@ limits! {
     waiters_per_connection_max: u32 = 10_000;
     /// Maximum number of held locks and waiting requests per identity and client address.
     tickets_per_address_max: usize = 100_000;
-    /// Maximum bytes buffered per client address, for unread responses and partially received requests.
+    /// Maximum bytes buffered per client address, for unread responses, partially received requests and concurrent
+    /// calls.
     unread_bytes_per_address_max: usize = 64 * 1024 * 1024;
     /// Maximum size of a request message in bytes.
     request_bytes_max: usize = 64 * 1024;
@@ -111,9 +112,9 @@ limits! {
     /// Maximum bytes of unread events buffered for a client. A client that exceeds it is disconnected, and the
     /// disconnect policy of each of its locks applies.
     outbox_bytes_max: usize = 4 * 1024 * 1024;
-    /// Maximum number of HTTP/2 streams per connection, including those reserved for short calls. The defaults leave
-    /// 240 for `Lock`, `Session` and `WatchLocks` streams.
-    streams_per_connection_max: u32 = 256;
+    /// Maximum number of HTTP/2 streams per connection, including those reserved for short calls. Sessions and watches
+    /// can use a sixteenth of them, but at least 256.
+    streams_per_connection_max: u32 = 4_096;
     /// Number of HTTP/2 streams per connection reserved for short calls, so that a client can always unlock.
     streams_reserved: u32 = 16;
     /// Maximum number of sessions per connection. By default, only the stream limit restricts them.

@@ -13,7 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
 use super::locks::api::connection_of;
-use super::locks::streams::{CountedStream, stream_limits};
+use super::locks::streams::{CountedStream, StreamLimits};
 use crate::service::Service;
 use crate::status::ApiError;
 use crate::sync::AsyncMutex;
@@ -76,8 +76,8 @@ impl HealthApi {
     /// Bound: a watch needs no access token, so it counts towards the long-lived streams of its connection.
     fn count_watch(&self, request: &Request<HealthCheckRequest>) -> Result<CountedStream, ApiError> {
         let connection = connection_of(request)?;
-        let limits = stream_limits(&self.service, request);
-        CountedStream::for_health_watch(&connection, &self.telemetry, &limits)
+        let limits = self.service.limits();
+        CountedStream::for_health_watch(&connection, &self.telemetry, StreamLimits::new(&limits, request))
     }
 
     /// Returns the current state. A standby is healthy, even during a takeover, but does not accept lock requests.

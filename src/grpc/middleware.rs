@@ -5,6 +5,7 @@
 //! unknown call. Its statuses contain no details, but clients need a reason to decide by.
 
 use std::convert::Infallible;
+use std::future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
-use http::header;
+use http::{StatusCode, header};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
@@ -23,10 +24,11 @@ use super::net::deadline::Deadline;
 use super::net::local_hosts::LocalHosts;
 use super::net::proxy_headers::is_from_other_site;
 use super::net::session_body_limit::limit_session;
+use super::net::stream_quota::CallPermit;
 use crate::access::{Access, Caller};
 use crate::http_api::{HttpRefusal, error_response, is_grpc, is_http_api, read_rest, wrong_content_type};
 use crate::service::Service as LockService;
-use crate::status::{ApiError, ErrorReason, REASON_TRAILER};
+use crate::status::{ApiError, ErrorReason, REASON_TRAILER, with_code};
 use crate::store::BoxFuture;
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
@@ -127,9 +129,14 @@ where
         let unread_max = self.locks.limits().unread_bytes_per_address_max;
 
         let client = connection.as_ref().map(|RequestConnection(connection)| &**connection);
+        let admitted = client.map(|client| CallPermit::new(client, &request, rpc, &self.locks.limits()));
+        let permit = match admitted.transpose() {
+            Ok(permit) => permit.unwrap_or_default(),
+            Err(failure) => return Box::pin(future::ready(Ok(self.refuse_uncounted(&request, failure)))),
+        };
         if let Some(failure) = client.and_then(Connection::refusal) {
             // Override the reason's usual code, because clients only try another connection after `UNAVAILABLE`.
-            return self.refuse(request, client, failure, Code::Unavailable);
+            return self.refuse(request, permit, failure, Code::Unavailable);
         }
 
         if let Some(hosts) = &self.local_hosts
@@ -138,17 +145,17 @@ where
         {
             // Answer with 403 even for gRPC's content type, whose errors have the status 200.
             request.headers_mut().remove(header::CONTENT_TYPE);
-            return self.refuse(request, client, failure, Code::PermissionDenied);
+            return self.refuse(request, permit, failure, Code::PermissionDenied);
         }
 
         let caller = match identify(self.access.as_ref(), &request, rpc) {
             Ok(caller) => caller,
             Err(failure) if self.may_lack_token(&failure, &request) => {
-                return Box::pin(self.clone().call_after_catching_up(request));
+                return Box::pin(self.clone().call_after_catching_up(request, permit));
             }
             Err(failure) => {
                 let code = failure.reason().code();
-                return self.refuse(request, client, failure, code);
+                return self.refuse(request, permit, failure, code);
             }
         };
         request.extensions_mut().insert(caller.clone());
@@ -200,7 +207,12 @@ where
                 let Some(RequestConnection(connection)) = connection else {
                     return Ok(response);
                 };
-                let limit = |body| Body::new(LimitedBody::new(body, connection, telemetry, unread_max, caller));
+                let permit = permit.for_response();
+                let limit = |body| {
+                    Body::new(LimitedBody::new(
+                        body, connection, permit, telemetry, unread_max, caller,
+                    ))
+                };
                 return Ok(response.map(limit));
             };
 
@@ -230,6 +242,7 @@ impl<S> ObservedService<S> {
     async fn call_after_catching_up(
         mut self,
         mut request: http::Request<Body>,
+        permit: CallPermit,
     ) -> Result<http::Response<Body>, Infallible>
     where
         Self: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
@@ -249,12 +262,11 @@ impl<S> ObservedService<S> {
         {
             // These calls need no token, and `ticketlock health` must still show the state of this standby.
             if rpc != Rpc::GetServerInfo && !path.starts_with(HEALTH_CALLS) {
-                let connection = request.extensions().get::<RequestConnection>().cloned();
-                let client = connection.as_ref().map(|RequestConnection(connection)| &**connection);
-                return self.refuse(request, client, redirect, Code::Unavailable).await;
+                return self.refuse(request, permit, redirect, Code::Unavailable).await;
             }
             request.headers_mut().remove(header::AUTHORIZATION);
         }
+        drop(permit);
         self.call(request).await
     }
 
@@ -262,34 +274,55 @@ impl<S> ObservedService<S> {
     fn refuse(
         &self,
         request: http::Request<Body>,
-        client: Option<&Connection>,
+        permit: CallPermit,
         failure: ApiError,
         code: Code,
     ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+        let status = self.record_refusal(&request, failure, code);
+        let connection = request.extensions().get::<RequestConnection>().cloned();
+        let telemetry = Arc::clone(&self.telemetry);
+        let unread_max = self.locks.limits().unread_bytes_per_address_max;
+
+        Box::pin(async move {
+            if is_grpc(request.headers()) {
+                return Ok(status.into_http());
+            }
+            read_rest(axum::body::Body::new(request.into_body())).await;
+            let response = error_response(status);
+            let Some(RequestConnection(connection)) = connection else {
+                return Ok(response);
+            };
+            let limit = |body| LimitedBody::new(body, connection, permit, telemetry, unread_max, Caller::default());
+            Ok(response.map(limit).map(Body::new))
+        })
+    }
+
+    /// Rejects a request that exceeds a quota of its address. Nothing counts this call, so it must end at once:
+    /// the server neither reads the request's body nor sends one. The code makes clients try another connection.
+    fn refuse_uncounted(&self, request: &http::Request<Body>, failure: ApiError) -> http::Response<Body> {
+        let status = self.record_refusal(request, failure, Code::Unavailable);
+        if is_grpc(request.headers()) {
+            return status.into_http();
+        }
+        let mut response = http::Response::new(Body::empty());
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        response
+    }
+
+    /// Logs and counts a rejection, and returns its status.
+    fn record_refusal(&self, request: &http::Request<Body>, failure: ApiError, code: Code) -> Status {
         let telemetry = &self.telemetry;
         let path = request.uri().path();
         let rpc = Rpc::of_path(path);
+        let connection = request.extensions().get::<RequestConnection>();
         let call = RefusedCall {
-            client: client.map_or("unknown", |client| client.address()),
+            client: connection.map_or("unknown", |RequestConnection(connection)| connection.address()),
             identity: None,
             name: Some(if rpc == Rpc::Other { path } else { rpc.label() }),
         };
         telemetry.log_refused_call(&call, failure.reason().name(), &failure.to_string());
         telemetry.record_request(rpc, code, telemetry.now());
-
-        let status = telemetry.error_status(failure);
-        // `code` can differ from the usual code of the reason.
-        let details = status.details().to_vec().into();
-        let metadata = status.metadata().clone();
-        let status = Status::with_details_and_metadata(code, status.message(), details, metadata);
-
-        Box::pin(async {
-            if is_grpc(request.headers()) {
-                return Ok(status.into_http());
-            }
-            read_rest(axum::body::Body::new(request.into_body())).await;
-            Ok(error_response(status))
-        })
+        with_code(&telemetry.error_status(failure), code)
     }
 }
 

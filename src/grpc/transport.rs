@@ -37,8 +37,9 @@ const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// The HTTP/2 flow control window of a stream. It bounds the request bytes that pile up for a session whose client is
 /// not reading its responses.
 const STREAM_WINDOW: u32 = 64 * 1024;
-/// A connection is closed if the client has cancelled more streams than this that the server has not accepted yet.
-const PENDING_RESETS_MAX: usize = 200;
+/// A connection is closed if the client has cancelled too many streams that the server has not accepted yet. The limit
+/// is that of its streams, so that a client can cancel all of them at once, but at least this number.
+const PENDING_RESETS_MIN: u32 = 200;
 /// A connection is closed after this many stream errors that the server has detected. The library counts them from the
 /// beginning of the connection, so the limit must be high enough for long-lived connections.
 const LOCAL_ERROR_RESETS_MAX: usize = 1_000_000;
@@ -192,6 +193,7 @@ fn headers_too_large() -> Response<Body> {
 }
 
 fn http_settings(config: &ServerConfig, task: TaskGroup) -> Builder<TaskGroup> {
+    let streams_max = config.limits.streams_per_connection_max;
     let mut http = Builder::new(task);
     http.http1()
         .timer(TokioTimer::new())
@@ -203,9 +205,9 @@ fn http_settings(config: &ServerConfig, task: TaskGroup) -> Builder<TaskGroup> {
         .keep_alive_timeout(config.keepalive_timeout)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .initial_stream_window_size(STREAM_WINDOW)
-        .max_concurrent_streams(config.limits.streams_per_connection_max)
+        .max_concurrent_streams(streams_max)
         .max_header_list_size(config.limits.header_list_bytes_max)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_pending_accept_reset_streams(streams_max.max(PENDING_RESETS_MIN) as usize)
         .max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX);
     http
 }

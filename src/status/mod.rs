@@ -8,8 +8,8 @@ mod error;
 
 mod reason;
 
-use tonic::Status;
 use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
 pub use error::ApiError;
@@ -35,6 +35,12 @@ impl From<ApiError> for Status {
             .insert(REASON_TRAILER, MetadataValue::from_static(reason));
         status
     }
+}
+
+/// Overrides the usual code of a status's reason.
+pub(crate) fn with_code(status: &Status, code: Code) -> Status {
+    let details = status.details().to_vec().into();
+    Status::with_details_and_metadata(code, status.message(), details, status.metadata().clone())
 }
 
 #[cfg(test)]

@@ -293,9 +293,8 @@ async fn standard_grpc_works_with_an_access_file() {
     }
 
     let mut health = HealthClient::new(server.channel().await);
-    let limits = Limits::default();
     let mut watches = Vec::new();
-    for _ in 0..limits.streams_per_connection_max - limits.streams_reserved {
+    for _ in 0..240 {
         let watch = health.watch(HealthCheckRequest::default()).await;
         let mut watch = watch.expect("allowed").into_inner();
         let update = watch.message().await.expect("no error").expect("an update");

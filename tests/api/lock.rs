@@ -4,7 +4,7 @@ use test_support::PATIENCE;
 use test_support::calls::{
     self, code_and_reason, event, granted, hold, lock, message, proto_duration, queued, renew, request, unlock,
 };
-use test_support::server::start_server;
+use test_support::server::{config, start_server};
 use ticketlock::internals::config::ServerConfig;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_response::Event;
@@ -280,7 +280,7 @@ fn the_lock_of_a_dead_client_is_released_at_once() {
 /// Goal: an unlock is possible even if a connection has as many open streams as allowed.
 #[tokio::test]
 async fn an_unlock_is_possible_with_all_streams_in_use() {
-    let server = start_server(ServerConfig::default()).await;
+    let server = start_server(config(|config| config.limits.streams_per_connection_max = 256)).await;
     let mut locks = server.locks().await;
     let mut held = Vec::new();
     let mut refused = 0;

@@ -28,4 +28,5 @@ mod session;
 mod session_heartbeats;
 mod session_stuck;
 mod site;
+mod stream_limits;
 mod tls;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use test_support::calls::{code_and_reason, event, granted, hold, lock, message, proto_duration, request};
 use test_support::server::{TestServer, config, start_server};
-use test_support::test_session::{TestSession, lock_call};
+use test_support::test_session::TestSession;
 use ticketlock::internals::status::ErrorReason;
 use ticketlock_client::Client;
 use ticketlock_proto::v1;
@@ -86,20 +86,17 @@ async fn idle_connections_stay_open() {
     assert_eq!(lines.next_line().await.expect("closed later"), None);
 }
 
-/// Goal: a proxy can use all streams of its connection, for sessions and for single locks. Only then it opens another one.
+/// Goal: a proxy can use all streams of its connection for single locks. Only then it opens another one.
 #[tokio::test]
 async fn a_proxy_can_fill_its_connection() {
-    let server = start_server(config(|_| {})).await;
-    let (mut first, mut second, mut open) = (server.locks().await, server.locks().await, Vec::new());
-    for number in 0..server.service.limits().streams_per_connection_max {
-        let mut session = TestSession::open(&mut first, "o", 1).await;
-        session.send_calls([(1, lock_call(&format!("k{number}")))]);
-        session.next_grant(1).await;
+    let server = start_server(config(|config| config.limits.streams_per_connection_max = 300)).await;
+    let (mut locks, mut open) = (server.locks().await, Vec::new());
+    for _ in 0..server.service.limits().streams_per_connection_max {
         let mut forwarded = tonic::Request::new(request("k", "o"));
         forwarded
             .metadata_mut()
             .insert("via", "2 proxy".parse().expect("valid"));
-        open.push((session, second.lock(forwarded).await.expect("accepted")));
+        open.push(locks.lock(forwarded).await.expect("accepted"));
     }
 }
 

@@ -13,14 +13,14 @@ use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::types::Token;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use ticketlock_proto::{SEEKS_ACTIVE_HEADER, v1};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ};
 use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, list_servers, server_info};
 use super::session::SessionResponses;
 use super::standby_gate::StandbyGate;
-use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses, stream_limits};
+use super::streams::{CountedStream, LockResponses, QuietTimer, StreamLimits, WatchResponses};
 use crate::access::{Caller, Permission};
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
@@ -29,7 +29,7 @@ use crate::grpc::net::deadline::CallDeadline;
 use crate::grpc::net::proxy_headers::is_from_proxy;
 use crate::http_api::FromHttpApi;
 use crate::service::{DetachProbe, HistoryFilter, RenewedLease, Service};
-use crate::status::{ApiError, ErrorReason};
+use crate::status::{ApiError, ErrorReason, with_code};
 use crate::telemetry::Telemetry;
 
 /// The maximum number of keys that are read at once for a page.
@@ -116,7 +116,8 @@ impl LockApi {
         // within the usual proxy idle timeout of 60 s.
         let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
         let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
-        let limits = stream_limits(&self.service, &request);
+        let limits = Arc::clone(&self.service.limits());
+        let stream_limits = StreamLimits::new(&limits, &request);
         let deadline = request.extensions().get::<CallDeadline>().copied();
         let has_default_policy = request.get_ref().on_disconnect() == v1::OnDisconnect::Unspecified;
         let mut request = requests::lock_request(request.into_inner(), &limits)?;
@@ -126,7 +127,7 @@ impl LockApi {
             end_wait_before(deadline, &mut request);
         }
         self.identify(&connection, &caller, &mut request)?;
-        let mut stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
+        let mut stream = CountedStream::for_lock(&connection, &self.telemetry, stream_limits)?;
         stream.require(&caller, Permission::Acquire, Some(&request.spec.key));
         let shard = self.service.shards().shard_of(&request.spec.key);
         let mode = request.spec.mode;
@@ -392,7 +393,8 @@ impl LockApi {
 
     fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {
         let connection = connection_of(&request)?;
-        let stream = CountedStream::for_session(&connection, &self.telemetry, &self.service.limits())?;
+        let limits = self.service.limits();
+        let stream = CountedStream::for_session(&connection, &self.telemetry, StreamLimits::new(&limits, &request))?;
         self.service.require_active()?;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
         let service = self.service.clone();
@@ -410,12 +412,12 @@ impl LockApi {
     }
 
     fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, ApiError> {
-        let limits = &stream_limits(&self.service, request);
+        let limits = &self.service.limits();
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
         let caller = caller_of(request);
         calls::check_prefix(&self.service, &caller, &prefix)?;
         let connection = connection_of(request)?;
-        let mut stream = CountedStream::for_watch(&connection, &self.telemetry, limits)?;
+        let mut stream = CountedStream::for_watch(&connection, &self.telemetry, StreamLimits::new(limits, request))?;
         stream.require(&caller, Permission::Inspect, Some(&prefix));
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let events = self.service.open_watch(Arc::clone(&prefix))?;
@@ -468,7 +470,13 @@ impl LockService for LockApi {
         request: Request<Streaming<v1::SessionRequest>>,
     ) -> Result<Response<SessionResponses>, Status> {
         self.gate.pass(request.extensions(), 0).await;
-        self.respond(self.open_session(request))
+        match self.open_session(request) {
+            // The connection is full, and clients only try another one after `UNAVAILABLE`.
+            Err(error) if error.reason() == ErrorReason::Overloaded => {
+                Err(with_code(&self.telemetry.error_status(error), Code::Unavailable))
+            }
+            opened => self.respond(opened),
+        }
     }
 
     async fn unlock(&self, request: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {

@@ -23,19 +23,49 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
 use crate::grpc::net::proxy_headers;
-use crate::service::{Clock, LockStream, LockUpdate, Service, WatchStream};
+use crate::grpc::net::stream_quota::CONNECTION_SHARE;
+use crate::service::{Clock, LockStream, LockUpdate, WatchStream};
 use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
-/// Returns the limits for a long-lived stream. A proxy's connection reserves no streams for unary calls. The proxy
-/// only opens another connection once every stream is in use, so with a reserve it would keep sending new clients to a
-/// connection that rejects them.
-pub(in crate::grpc) fn stream_limits<T>(service: &Service, request: &Request<T>) -> Limits {
-    let mut limits = Limits::clone(&service.limits());
-    if proxy_headers::is_from_proxy(request.metadata().as_ref()) {
-        limits.streams_reserved = 0;
+/// Sessions and watches need much more memory than `Lock` streams, so they only get one in this many streams.
+const STREAMS_PER_SESSION: u32 = 16;
+/// How many of those streams watches must leave to sessions.
+const SESSIONS_RESERVED: u32 = 16;
+
+/// The limits that apply to a new long-lived stream.
+#[derive(Clone, Copy)]
+pub struct StreamLimits<'a> {
+    limits: &'a Limits,
+    is_from_proxy: bool,
+}
+
+impl<'a> StreamLimits<'a> {
+    pub(in crate::grpc) fn new<T>(limits: &'a Limits, request: &Request<T>) -> Self {
+        Self {
+            limits,
+            is_from_proxy: proxy_headers::is_from_proxy(request.metadata().as_ref()),
+        }
     }
-    limits
+
+    /// Bound: long-lived streams per connection. The other streams are reserved for unary calls, so that the client can
+    /// always unlock.
+    ///
+    /// A proxy only opens another connection once every stream is in use, so with a reserve it would keep sending new
+    /// clients to a connection that rejects them.
+    fn long_lived_max(self) -> u32 {
+        let reserved = if self.is_from_proxy {
+            0
+        } else {
+            self.limits.streams_reserved
+        };
+        self.limits.streams_per_connection_max.saturating_sub(reserved)
+    }
+
+    /// Bound: sessions and watches per connection.
+    fn sessions_and_watches_max(self) -> u32 {
+        CONNECTION_SHARE.max(self.limits.streams_per_connection_max / STREAMS_PER_SESSION)
+    }
 }
 
 /// Counts a long-lived stream towards the limits of its connection until it is dropped.
@@ -51,8 +81,10 @@ pub struct CountedStream {
 /// The state of the ticket that belongs to a stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TicketState {
-    /// Watches have no ticket.
+    /// The stream is being opened or dropped.
     None,
+    /// Watches have no ticket.
+    Watch,
     /// Sessions have many tickets.
     Session,
     Waiting,
@@ -64,27 +96,34 @@ impl CountedStream {
     pub fn for_watch(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
-        limits: &Limits,
+        stream_limits: StreamLimits<'_>,
     ) -> Result<Self, ApiError> {
-        Self::open(connection, telemetry, limits, Rpc::WatchLocks, TicketState::None)
+        Self::open(
+            connection,
+            telemetry,
+            stream_limits,
+            Rpc::WatchLocks,
+            TicketState::Watch,
+        )
     }
 
     /// Counts the stream of a `Watch` call of the health service.
     pub(in crate::grpc) fn for_health_watch(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
-        limits: &Limits,
+        stream_limits: StreamLimits<'_>,
     ) -> Result<Self, ApiError> {
-        Self::open(connection, telemetry, limits, Rpc::Other, TicketState::None)
+        Self::open(connection, telemetry, stream_limits, Rpc::Other, TicketState::Watch)
     }
 
     /// Counts the stream of a `Session` call.
     pub fn for_session(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
-        limits: &Limits,
+        stream_limits: StreamLimits<'_>,
     ) -> Result<Self, ApiError> {
-        let stream = Self::open(connection, telemetry, limits, Rpc::Session, TicketState::Session)?;
+        let limits = stream_limits.limits;
+        let stream = Self::open(connection, telemetry, stream_limits, Rpc::Session, TicketState::Session)?;
         if connection.session_count().load(Ordering::SeqCst) > limits.sessions_per_connection_max {
             let limit = limits.sessions_per_connection_max;
             let text =
@@ -98,15 +137,16 @@ impl CountedStream {
     pub fn for_lock(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
-        limits: &Limits,
+        stream_limits: StreamLimits<'_>,
     ) -> Result<Self, ApiError> {
+        let limits = stream_limits.limits;
         let held = connection.holder_count().load(Ordering::SeqCst);
         if held >= limits.locks_per_connection_max {
             let limit = limits.locks_per_connection_max;
             let text = format!("too many locks: the limit is {limit} per connection (--locks-per-connection-max)");
             return Err(ApiError::new(ErrorReason::TooManyLocks, text).with("limit", limit));
         }
-        let stream = Self::open(connection, telemetry, limits, Rpc::Lock, TicketState::Waiting)?;
+        let stream = Self::open(connection, telemetry, stream_limits, Rpc::Lock, TicketState::Waiting)?;
         // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be
         // the last one.
         if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
@@ -174,18 +214,17 @@ impl CountedStream {
             .log_refused_call(&call, error.reason().name(), &error.to_string());
     }
 
-    /// Counts a new long-lived stream against its connection's limit. Some streams are reserved for unary calls, so
-    /// that the client can always unlock.
+    /// Counts a new long-lived stream against its connection's limits.
     fn open(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
-        limits: &Limits,
+        stream_limits: StreamLimits<'_>,
         rpc: Rpc,
         ticket_state: TicketState,
     ) -> Result<Self, ApiError> {
         connection.stream_count().fetch_add(1, Ordering::SeqCst);
         telemetry.stream_opened(rpc);
-        // Order: create the stream before the check, so that dropping it reverts the counts.
+        // Order: create the stream before the checks, so that dropping it reverts the counts.
         let mut stream = Self {
             connection: Arc::clone(connection),
             telemetry: Arc::clone(telemetry),
@@ -193,18 +232,47 @@ impl CountedStream {
             ticket_state: TicketState::None,
             access: None,
         };
+        stream.set_ticket_state(ticket_state);
 
-        let limit = limits
-            .streams_per_connection_max
-            .saturating_sub(limits.streams_reserved);
+        let limit = stream_limits.long_lived_max();
         // Sessions may use the reserved streams, because they send their unlocks on their own stream.
         if rpc != Rpc::Session && connection.stream_count().load(Ordering::SeqCst) > limit {
-            let text = format!("too many long-lived streams: the limit is {limit} per connection");
+            let text = format!(
+                "too many long-lived streams: the limit is {limit} per connection (--streams-per-connection-max)"
+            );
             return Err(ApiError::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
-
-        stream.set_ticket_state(ticket_state);
+        if rpc != Rpc::Lock {
+            stream.check_sessions_and_watches(stream_limits)?;
+        }
         Ok(stream)
+    }
+
+    /// Applies the lower limit of sessions and watches, this one included.
+    ///
+    /// HTTP/2 announces only one limit for all streams, so a proxy would keep using a connection that has reached the
+    /// lower one. The server therefore asks for a new connection. It accepts what a proxy has sent by then, as far as
+    /// the address's quota of calls allows.
+    fn check_sessions_and_watches(&self, stream_limits: StreamLimits<'_>) -> Result<(), ApiError> {
+        let connection = &self.connection;
+        let count = connection.session_count().load(Ordering::SeqCst) + connection.watch_count().load(Ordering::SeqCst);
+        let count_max = stream_limits.sessions_and_watches_max();
+        if count >= count_max {
+            connection.ask_to_reconnect();
+        }
+
+        let (limit, reason) = match self.rpc {
+            Rpc::Session => (count_max, ErrorReason::Overloaded),
+            _ => (count_max - SESSIONS_RESERVED, ErrorReason::TooManyStreams),
+        };
+        if count <= limit || stream_limits.is_from_proxy {
+            return Ok(());
+        }
+        let text = format!(
+            "too many sessions and watches: the limit is {limit} per connection (determined by \
+             --streams-per-connection-max)"
+        );
+        Err(ApiError::new(reason, text).with("limit", limit))
     }
 
     /// Changes the ticket state, and moves this stream to the connection's counter for the new state.
@@ -222,6 +290,7 @@ impl CountedStream {
     fn ticket_counter(&self) -> Option<&AtomicU32> {
         match self.ticket_state {
             TicketState::None => None,
+            TicketState::Watch => Some(self.connection.watch_count()),
             TicketState::Session => Some(self.connection.session_count()),
             TicketState::Waiting => Some(self.connection.waiter_count()),
             TicketState::Holding => Some(self.connection.holder_count()),

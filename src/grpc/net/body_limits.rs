@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::connection::Connection;
+use super::stream_quota::CallPermit;
 use crate::access::Caller;
 use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{RefusedCall, Telemetry};
@@ -29,6 +30,8 @@ pub(in crate::grpc) fn too_many_requests(limit: usize) -> Status {
 struct UnreadResponse {
     connection: Arc<Connection>,
     bytes: AtomicUsize,
+    /// Keeps the call counted until the client has read all parts.
+    _permit: CallPermit,
 }
 
 /// A part of a response that counts as unread until it is dropped.
@@ -133,10 +136,10 @@ pub struct LimitedBody {
 
 impl LimitedBody {
     /// Limits a response to a request of `connection`.
-    #[must_use]
-    pub fn new(
+    pub(in crate::grpc) fn new(
         inner: Body,
         connection: Arc<Connection>,
+        permit: CallPermit,
         telemetry: Arc<Telemetry>,
         unread_max: usize,
         caller: Caller,
@@ -146,6 +149,7 @@ impl LimitedBody {
             unread: Arc::new(UnreadResponse {
                 connection,
                 bytes: AtomicUsize::new(0),
+                _permit: permit,
             }),
             telemetry,
             unread_max,

@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::byte_count::ByteCount;
+use super::stream_quota::{AddressQuotas, StreamQuotas};
 use crate::service::Clock;
 use crate::status::{ApiError, ErrorReason};
 use crate::sync::{DashMap, Mutex, Notify};
@@ -61,6 +62,7 @@ struct ClientUsage {
     tickets_by_identity: Mutex<HashMap<String, Arc<()>>>,
     unread_responses: Arc<AtomicUsize>,
     incomplete_requests: Arc<AtomicUsize>,
+    stream_quotas: AddressQuotas,
 }
 
 impl ClientUsage {
@@ -100,6 +102,7 @@ pub struct Connection {
     usage: Arc<ClientUsage>,
     unread_responses: ByteCount,
     incomplete_requests: ByteCount,
+    stream_quotas: StreamQuotas,
     opened: Time,
     /// Set if this connection is over a limit, and only stays open to send its client the error.
     exceeded: Option<ExceededLimit>,
@@ -121,6 +124,7 @@ pub struct Connection {
     /// The number of long-lived streams.
     stream_count: AtomicU32,
     session_count: AtomicU32,
+    watch_count: AtomicU32,
     /// The number of `Lock` streams that wait in a queue.
     waiter_count: AtomicU32,
     /// The number of `Lock` streams that hold a lock.
@@ -286,6 +290,7 @@ impl Connection {
             is_local: peer.ip().is_none_or(|address| address.is_loopback()),
             unread_responses: ByteCount::new(Arc::clone(&usage.unread_responses)),
             incomplete_requests: ByteCount::new(Arc::clone(&usage.incomplete_requests)),
+            stream_quotas: StreamQuotas::new(&usage.stream_quotas),
             usage,
             opened: clock.now(),
             exceeded: None,
@@ -300,6 +305,7 @@ impl Connection {
             clock,
             stream_count: AtomicU32::new(0),
             session_count: AtomicU32::new(0),
+            watch_count: AtomicU32::new(0),
             waiter_count: AtomicU32::new(0),
             holder_count: AtomicU32::new(0),
         }
@@ -394,6 +400,10 @@ impl Connection {
         &self.incomplete_requests
     }
 
+    pub(super) fn stream_quotas(&self) -> &StreamQuotas {
+        &self.stream_quotas
+    }
+
     /// The number of long-lived streams.
     #[must_use]
     pub fn stream_count(&self) -> &AtomicU32 {
@@ -404,6 +414,12 @@ impl Connection {
     #[must_use]
     pub fn session_count(&self) -> &AtomicU32 {
         &self.session_count
+    }
+
+    /// The number of `WatchLocks` and health `Watch` streams.
+    #[must_use]
+    pub fn watch_count(&self) -> &AtomicU32 {
+        &self.watch_count
     }
 
     /// The number of `Lock` streams that wait in a queue.

@@ -11,4 +11,5 @@ mod plain_http;
 pub(super) mod proxy_headers;
 mod rejection_log;
 pub(super) mod session_body_limit;
+pub(super) mod stream_quota;
 pub mod tls;

@@ -18,6 +18,7 @@ use crate::config::ServerConfig;
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::try_lock_request;
 use crate::grpc::net::body_limits::LimitedBody;
+use crate::grpc::net::stream_quota::CallPermit;
 use crate::service::Clock;
 use crate::status::ErrorReason;
 use crate::telemetry::Telemetry;
@@ -167,7 +168,14 @@ async fn unread_responses_are_limited() {
     let next_part = async || {
         let body = Body::new("x".repeat(100_000));
         let telemetry = Arc::clone(&connections.telemetry);
-        let mut body = LimitedBody::new(body, Arc::clone(&connection), telemetry, 50_000, Caller::default());
+        let mut body = LimitedBody::new(
+            body,
+            Arc::clone(&connection),
+            CallPermit::default(),
+            telemetry,
+            50_000,
+            Caller::default(),
+        );
         poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
     };
     let part = next_part().await.expect("a part").expect("no error");
