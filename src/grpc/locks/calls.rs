@@ -16,7 +16,7 @@ use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
 use crate::service::Service;
 use crate::service::prefix_set::PrefixSet;
-use crate::status::ApiError;
+use crate::status::{ApiError, ErrorReason};
 use crate::telemetry::{Renewal, Telemetry};
 
 /// The approximate maximum number of waiters, across all keys, in one read for a list.
@@ -33,6 +33,36 @@ pub(in crate::grpc) struct ListParameters {
     pub page_size: usize,
     /// The maximum number of waiters of each key.
     pub waiters_limit: usize,
+}
+
+/// The locks and waiting requests of a session, or of a connection's `Lock` streams.
+pub(super) struct TicketCounts {
+    /// What is counted, for the error message.
+    pub scope: &'static str,
+    pub holding: usize,
+    pub waiting: usize,
+}
+
+impl TicketCounts {
+    /// Checks that there is room for one more request.
+    ///
+    /// Bound: locks and waiting requests per connection or session.
+    pub(super) fn check_room(&self, limits: &Limits) -> Result<(), ApiError> {
+        let (reason, name, limit) = if self.holding >= limits.locks_per_connection_max as usize {
+            (ErrorReason::TooManyLocks, "locks", limits.locks_per_connection_max)
+        } else if self.waiting >= limits.waiters_per_connection_max as usize {
+            (
+                ErrorReason::TooManyWaiters,
+                "waiters",
+                limits.waiters_per_connection_max,
+            )
+        } else {
+            return Ok(());
+        };
+        let scope = self.scope;
+        let text = format!("too many {name}: the limit is {limit} per {scope} (--{name}-per-connection-max)");
+        Err(ApiError::new(reason, text).with("limit", limit))
+    }
 }
 
 /// Checks that the caller has `permission` for the key, and that the key belongs to this server's partition.

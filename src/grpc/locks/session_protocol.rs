@@ -249,7 +249,12 @@ impl Protocol {
                 request.options.session = Some(Arc::clone(&identity.session));
                 let connection = self.stream.connection();
                 calls::admit_lock(&self.service, &self.caller, &mut request, connection)?;
-                check_limits(&self.session, limits)?;
+                let others = calls::TicketCounts {
+                    scope: "session",
+                    holding: self.session.holding(),
+                    waiting: self.session.waiting(),
+                };
+                others.check_room(limits)?;
                 if let Some(access) = &mut self.stream.access {
                     access.add_key(&request.spec.key);
                 }
@@ -472,27 +477,4 @@ fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Ap
     }
     let problem = "differs from the owner in Hello; omit this field";
     Err(ApiError::field(ErrorReason::InvalidOwner, "owner", problem))
-}
-
-/// Bound: locks and waiting requests of one session.
-fn check_limits(session: &Session, limits: &Limits) -> Result<(), ApiError> {
-    let check = |count: usize, limit: u32, reason, name| {
-        if count >= usize::try_from(limit).unwrap_or(usize::MAX) {
-            let text = format!("too many {name}: the limit is {limit} per session (--{name}-per-connection-max)");
-            return Err(ApiError::new(reason, text).with("limit", limit));
-        }
-        Ok(())
-    };
-    check(
-        session.holding(),
-        limits.locks_per_connection_max,
-        ErrorReason::TooManyLocks,
-        "locks",
-    )?;
-    check(
-        session.waiting(),
-        limits.waiters_per_connection_max,
-        ErrorReason::TooManyWaiters,
-        "waiters",
-    )
 }

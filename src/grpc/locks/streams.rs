@@ -15,7 +15,7 @@ use ticketlock_core::types::{Mode, RefusedReason, Time};
 use ticketlock_proto::v1;
 use tonic::{Request, Status};
 
-use super::calls;
+use super::calls::{self, TicketCounts};
 use super::scope::WatchedScope;
 use crate::access::stream::StreamAccess;
 use crate::access::{Caller, Permission};
@@ -139,21 +139,14 @@ impl CountedStream {
         telemetry: &Arc<Telemetry>,
         stream_limits: StreamLimits<'_>,
     ) -> Result<Self, ApiError> {
-        let limits = stream_limits.limits;
-        let held = connection.holder_count().load(Ordering::SeqCst);
-        if held >= limits.locks_per_connection_max {
-            let limit = limits.locks_per_connection_max;
-            let text = format!("too many locks: the limit is {limit} per connection (--locks-per-connection-max)");
-            return Err(ApiError::new(ErrorReason::TooManyLocks, text).with("limit", limit));
-        }
         let stream = Self::open(connection, telemetry, stream_limits, Rpc::Lock, TicketState::Waiting)?;
-        // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be
-        // the last one.
-        if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
-            let limit = limits.waiters_per_connection_max;
-            let text = format!("too many waiters: the limit is {limit} per connection (--waiters-per-connection-max)");
-            return Err(ApiError::new(ErrorReason::TooManyWaiters, text).with("limit", limit));
-        }
+        // Order: check after this waiter is counted, so that two concurrent calls cannot both be the last one.
+        let others = TicketCounts {
+            scope: "connection",
+            holding: connection.holder_count().load(Ordering::SeqCst) as usize,
+            waiting: connection.waiter_count().load(Ordering::SeqCst) as usize - 1,
+        };
+        others.check_room(stream_limits.limits)?;
         Ok(stream)
     }
 
