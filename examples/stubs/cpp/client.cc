@@ -16,8 +16,10 @@
 #include <future>
 #include <iostream>
 #include <iterator>
+#include <map>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <random>
 #include <sstream>
 #include <stdexcept>
@@ -30,6 +32,7 @@
 namespace v1 = ticketlock::v1;
 using namespace std::chrono_literals;
 using Clock = std::chrono::steady_clock;
+using RenewFunction = std::function<std::optional<v1::RevokeRequested>()>;
 
 constexpr int kTtlSeconds = 60;  // Well above the longest step. A crash blocks the key for this long.
 
@@ -100,6 +103,13 @@ void Call(const std::function<grpc::Status(v1::LockService::Stub&, grpc::ClientC
   static size_t failovers = 0;  // Selects the endpoint of all `connections`.
   // Never destroyed, because gRPC may already have shut down when static destructors run.
   static auto& connections = *new std::vector<std::shared_ptr<v1::LockService::Stub>>;
+  const auto move_on = [](size_t failed, const std::string& problem) {
+    const std::lock_guard guard(mutex);
+    if (failovers != failed) return;  // Another thread has moved on.
+    std::cerr << problem + "\n";
+    connections.clear();  // Each one closes after its last call.
+    ++failovers;
+  };
 
   deadline = std::min(deadline, Clock::now() + 35s);
   while (true) {
@@ -112,30 +122,35 @@ void Call(const std::function<grpc::Status(v1::LockService::Stub&, grpc::ClientC
 
     grpc::ClientContext context;
     AddAccessToken(context);
-    context.set_deadline(std::chrono::system_clock::now() + std::min<Clock::duration>(4s, deadline - Clock::now()));
+    const auto timeout = std::min<Clock::duration>(4s, deadline - Clock::now());
+    context.set_deadline(std::chrono::system_clock::now() + timeout);
     const grpc::Status status = send(*locks, &context);
     if (status.ok()) return;
     if (!IsTemporary(status.error_code(), context)) throw LockError(status.error_message());
     const std::string problem = Endpoint(number) + ": " + status.error_message();
-    if (Clock::now() + 200ms >= deadline) throw LockError(problem);
+    if (Clock::now() + 200ms >= deadline) {
+      // Spares the next call a silent server. A shorter attempt proves nothing.
+      if (timeout >= 500ms) move_on(number, problem);
+      throw LockError(problem);
+    }
 
     std::this_thread::sleep_for(200ms);
-    guard.lock();
-    if (failovers != number) continue;  // Another thread has moved on.
-    std::cerr << problem + "\n";
-    connections.clear();  // Each one closes after its last call.
-    ++failovers;
+    move_on(number, problem);
   }
 }
 
-void Renew(const std::string& key, uint64_t token, Clock::time_point deadline = Clock::time_point::max()) {
+std::optional<v1::RevokeRequested> Renew(const std::string& key, uint64_t token,
+                                         Clock::time_point deadline = Clock::time_point::max()) {
   v1::RenewRequest request;
   v1::RenewItem* item = request.add_items();
   item->set_key(key);
   item->set_fencing_token(token);
   v1::RenewResponse response;
   Call([&](auto& locks, auto* context) { return locks.Renew(context, request, &response); }, deadline);
-  if (response.results(0).status() != v1::RENEW_STATUS_RENEWED) throw LockError("the lock was lost");
+  const v1::RenewResult& result = response.results(0);
+  if (result.status() != v1::RENEW_STATUS_RENEWED) throw LockError("the lock was lost");
+  if (result.has_revoke_requested()) return result.revoke_requested();
+  return std::nullopt;
 }
 
 v1::UnlockResult Unlock(const v1::UnlockRequest& request) {
@@ -160,8 +175,26 @@ void Withdraw(const v1::LockRequest& lock) {
   done.wait_for(250ms);
 }
 
-// Resends the request until it is granted, and returns the fencing token.
-uint64_t Acquire(v1::LockRequest request, Clock::duration timeout, const std::function<void()>& check_stop) {
+// The server hides owners from clients that may not inspect the key.
+std::string OwnerName(const std::string& owner) { return owner.empty() ? "another client" : owner; }
+
+std::string Describe(const v1::Holder& holder) {
+  const std::string text = "held by " + OwnerName(holder.owner()) + " with fencing token " + std::to_string(holder.fencing_token());
+  const std::string trace = holder.metadata().contains("traceparent") ? holder.metadata().at("traceparent") : "";
+  const bool has_trace = !trace.empty() && trace.find_first_not_of("0123456789abcdef-") == std::string::npos;
+  return has_trace ? text + "; traceparent=" + trace : text;
+}
+
+std::string Describe(const v1::Obstacle& obstacle) {
+  if (obstacle.has_holder()) return Describe(obstacle.holder());
+  if (obstacle.has_waiter()) return "queued behind " + OwnerName(obstacle.waiter().owner());
+  if (obstacle.has_lock_delay_left()) return "blocked by an earlier lock's lock_delay or min_hold";
+  if (obstacle.has_operator_()) return obstacle.operator_().by() + ": " + obstacle.operator_().message();
+  return "";
+}
+
+// Resends the request until it is granted, and returns the fencing token. Keeps what blocks the request in `blocker`.
+uint64_t Acquire(v1::LockRequest request, Clock::duration timeout, const std::function<void()>& check_stop, std::string& blocker) {
   const auto started = Clock::now();
   const auto deadline = started + timeout;
   uint64_t token = 0;
@@ -172,6 +205,9 @@ uint64_t Acquire(v1::LockRequest request, Clock::duration timeout, const std::fu
     auto stream = locks.Lock(context, request);
     bool is_queued = false;
     for (v1::LockResponse event; stream->Read(&event); is_queued = true) {
+      if (event.queued().has_holder()) blocker = Describe(event.queued().holder());
+      if (event.refused().has_obstacle()) blocker = Describe(event.refused().obstacle());
+      if (event.has_granted() || event.has_lost()) blocker.clear();
       if (event.has_refused()) throw LockError(v1::RefusedReason_Name(event.refused().reason()));
       if (event.has_lost()) throw LockError("the lock was lost");
       if (event.has_granted()) {
@@ -200,9 +236,11 @@ std::string NewId() {
 
 // Waits up to `timeout` for the lock, and then calls `work`. Thread-safe.
 //
-// `work` must call `renew` between its steps. To stop waiting early, throw an exception in `check_stop`.
-void WithLock(const std::string& key, const std::function<void(uint64_t token, const std::function<void()>& renew)>& work,
-              Clock::duration timeout = 90s, const std::function<void()>& check_stop = [] {}) {
+// `work` must call `renew` between its steps, and should stop if that returns an operator's revoke request.
+// To stop waiting early, throw an exception in `check_stop`. Waiters see `metadata`, such as a `traceparent`.
+void WithLock(const std::string& key, const std::function<void(uint64_t token, const RenewFunction& renew)>& work,
+              Clock::duration timeout = 90s, const std::function<void()>& check_stop = [] {},
+              const std::map<std::string, std::string>& metadata = {}) {
   char host[128] = {};
   gethostname(host, sizeof host - 1);
   v1::LockRequest request;
@@ -212,12 +250,14 @@ void WithLock(const std::string& key, const std::function<void(uint64_t token, c
   request.set_on_disconnect(v1::ON_DISCONNECT_GRACE);  // A resend keeps the queue position.
   request.set_client_renews(true);                     // A held lock lasts until its lease expires.
   request.mutable_ttl()->set_seconds(kTtlSeconds);
+  request.mutable_metadata()->insert(metadata.begin(), metadata.end());
   uint64_t token = 0;
+  std::string blocker;
   try {
-    token = Acquire(request, timeout, check_stop);
+    token = Acquire(request, timeout, check_stop, blocker);
   } catch (const LockError& error) {
     Withdraw(request);
-    throw NotAcquired(std::string("not acquired: ") + error.what());
+    throw NotAcquired(std::string("not acquired: ") + error.what() + (blocker.empty() ? "" : " (" + blocker + ")"));
   } catch (...) {
     Withdraw(request);
     throw;
@@ -229,7 +269,7 @@ void WithLock(const std::string& key, const std::function<void(uint64_t token, c
   held.set_fencing_token(token);
   held.set_unlock_id(NewId());
   try {
-    work(token, [&] { Renew(key, token); });
+    work(token, [&] { return Renew(key, token); });
   } catch (...) {
     try {
       Unlock(held);
@@ -252,11 +292,11 @@ void CheckStop() {
   if (is_stopping) throw std::runtime_error("stopped by a signal");
 }
 
-void RunSteps(uint64_t token, const std::function<void()>& renew) {
+void RunSteps(uint64_t token, const RenewFunction& renew) {
   for (int step : {1, 2, 3}) {
     if (step > 1) {
       CheckStop();
-      renew();
+      if (const auto revoke = renew()) throw std::runtime_error("stopped for " + revoke->by() + ": " + revoke->reason());
     }
     std::cout << "step " << step << " with token " << token << std::endl;
     std::this_thread::sleep_for(1s);  // Your work. It may block.

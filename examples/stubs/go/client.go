@@ -1,9 +1,10 @@
 // Runs code under a lock, using generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 //
-// Copy everything above main into your application, and call withLock.
+// Copy this file into your application, adjust its package name and the import path of v1, and call withLock.
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -11,11 +12,10 @@ import (
 	"io"
 	"log"
 	"os"
-	"os/signal"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -39,9 +39,13 @@ type notAcquiredError struct{ cause error }
 func (e notAcquiredError) Error() string { return "not acquired: " + e.cause.Error() }
 func (e notAcquiredError) Unwrap() error { return e.cause }
 
+// A renewFunc restarts the lease. It returns an operator's request to release the lock, or nil if there is none.
+type renewFunc func() (*v1.RevokeRequested, error)
+
 // withLock waits for the lock until ctx is done, or for 90 s if ctx has no deadline, and then calls work.
-// It is safe for concurrent use. work must call renew between its steps.
-func withLock(ctx context.Context, key string, work func(token uint64, renew func() error) error) (err error) {
+// It is safe for concurrent use. work must call renew between its steps, and should stop if that returns a request.
+// Waiters see lockMetadata, such as a traceparent. It can be nil.
+func withLock(ctx context.Context, key string, lockMetadata map[string]string, work func(token uint64, renew renewFunc) error) (err error) {
 	host, _ := os.Hostname()
 	request := &v1.LockRequest{
 		Key:          key,
@@ -50,6 +54,7 @@ func withLock(ctx context.Context, key string, work func(token uint64, renew fun
 		OnDisconnect: v1.OnDisconnect_ON_DISCONNECT_GRACE, // A resend keeps the queue position.
 		ClientRenews: true,                                // A held lock lasts until its lease expires.
 		Ttl:          durationpb.New(ttl),
+		Metadata:     lockMetadata,
 	}
 	token, err := acquire(ctx, request)
 	if err != nil {
@@ -67,7 +72,7 @@ func withLock(ctx context.Context, key string, work func(token uint64, renew fun
 			err = errLost
 		}
 	}()
-	return work(token, func() error { return renew(context.Background(), key, token) })
+	return work(token, func() (*v1.RevokeRequested, error) { return renew(context.Background(), key, token) })
 }
 
 // acquire resends the request until it is granted, and returns the fencing token.
@@ -80,24 +85,28 @@ func acquire(ctx context.Context, request *v1.LockRequest) (token uint64, err er
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
+	var blocker string
 	for token == 0 && err == nil {
 		err = call(ctx, func(ctx context.Context, locks v1.LockServiceClient) (err error) {
 			request.WaitTimeout = durationpb.New(0)
 			if left := time.Until(deadline) - 100*time.Millisecond; left > 0 {
 				request.WaitTimeout = durationpb.New(left)
 			}
-			token, err = awaitGrant(ctx, locks, request)
+			token, err = awaitGrant(ctx, locks, request, &blocker)
 			return err
 		})
 	}
+	if err != nil && err != errLost && blocker != "" {
+		return 0, fmt.Errorf("%w (%s)", err, blocker)
+	}
 	if age := time.Since(started); err == nil && (age >= time.Second || age >= ttl/10) {
-		err = renew(ctx, request.Key, token) // A late grant may be stale.
+		_, err = renew(ctx, request.Key, token) // A late grant may be stale.
 	}
 	return token, err
 }
 
-// awaitGrant returns the fencing token, or 0 if the stream ends while the request is queued.
-func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.LockRequest) (uint64, error) {
+// awaitGrant returns the fencing token, or 0 if the stream ends while the request is queued. It updates blocker.
+func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.LockRequest, blocker *string) (uint64, error) {
 	stream, err := locks.Lock(ctx, request)
 	if err != nil {
 		return 0, err
@@ -111,7 +120,10 @@ func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.Loc
 			return 0, err
 		case event.GetGranted() != nil:
 			return event.GetGranted().FencingToken, nil
+		case event.GetQueued().GetHolder() != nil:
+			*blocker = describeHolder(event.GetQueued().Holder)
 		case event.GetRefused() != nil:
+			*blocker = cmp.Or(describe(event.GetRefused().Obstacle), *blocker)
 			return 0, errors.New(event.GetRefused().Reason.String())
 		case event.GetLost() != nil:
 			return 0, errLost
@@ -119,15 +131,46 @@ func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.Loc
 	}
 }
 
-func renew(ctx context.Context, key string, token uint64) error {
+// describe says what blocks a request. The server hides owners from clients that may not inspect the key.
+func describe(obstacle *v1.Obstacle) string {
+	switch kind := obstacle.GetKind().(type) {
+	case *v1.Obstacle_Holder:
+		return describeHolder(kind.Holder)
+	case *v1.Obstacle_Waiter:
+		return "queued behind " + cmp.Or(kind.Waiter.Owner, "another client")
+	case *v1.Obstacle_LockDelayLeft:
+		return "blocked by an earlier lock's lock_delay or min_hold"
+	case *v1.Obstacle_Operator:
+		return kind.Operator.By + ": " + kind.Operator.Message
+	default:
+		return ""
+	}
+}
+
+var traceparentPattern = regexp.MustCompile(`^[0-9a-f-]+$`)
+
+func describeHolder(holder *v1.Holder) string {
+	text := fmt.Sprintf("held by %s with fencing token %d", cmp.Or(holder.Owner, "another client"), holder.FencingToken)
+	if trace := holder.Metadata["traceparent"]; traceparentPattern.MatchString(trace) {
+		text += "; traceparent=" + trace
+	}
+	return text
+}
+
+func renew(ctx context.Context, key string, token uint64) (revoke *v1.RevokeRequested, err error) {
 	request := &v1.RenewRequest{Items: []*v1.RenewItem{{Key: key, FencingToken: token}}}
-	return call(ctx, func(ctx context.Context, locks v1.LockServiceClient) error {
+	err = call(ctx, func(ctx context.Context, locks v1.LockServiceClient) error {
 		response, err := locks.Renew(ctx, request)
-		if err == nil && response.Results[0].Status != v1.RenewStatus_RENEW_STATUS_RENEWED {
+		if err != nil {
+			return err
+		}
+		if response.Results[0].Status != v1.RenewStatus_RENEW_STATUS_RENEWED {
 			return errLost
 		}
-		return err
+		revoke = response.Results[0].RevokeRequested
+		return nil
 	})
+	return revoke, err
 }
 
 // unlock ignores the caller's context: once that is done, the call would fail and leave the key blocked.
@@ -166,6 +209,7 @@ func call(ctx context.Context, send func(context.Context, v1.LockServiceClient) 
 		if err != nil {
 			return err
 		}
+		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, 4*time.Second)
 		err = send(attempt, v1.NewLockServiceClient(connection))
 		cancel()
@@ -174,8 +218,13 @@ func call(ctx context.Context, send func(context.Context, v1.LockServiceClient) 
 			return err
 		}
 
+		took := time.Since(sent)
 		select {
 		case <-ctx.Done():
+			// Spares the next call a silent server. A shorter attempt proves nothing.
+			if took >= 500*time.Millisecond {
+				moveOn(connection, err)
+			}
 			return fmt.Errorf("%w: %s: %v", ctx.Err(), connection.Target(), err)
 		case <-time.After(200 * time.Millisecond):
 			moveOn(connection, err)
@@ -289,38 +338,4 @@ func newID() []byte {
 		panic(err)
 	}
 	return id
-}
-
-func main() {
-	// A signal lets the current step finish, because the lock must outlast the work.
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer stop()
-	go func() {
-		<-ctx.Done()
-		signal.Reset(os.Interrupt) // A second Ctrl-C exits immediately.
-	}()
-
-	work := func(token uint64, renew func() error) error {
-		for step := 1; step <= 3; step++ {
-			if step > 1 {
-				if err := ctx.Err(); err != nil {
-					return err
-				}
-				if err := renew(); err != nil {
-					return err
-				}
-			}
-			fmt.Printf("step %d with token %d\n", step, token)
-			time.Sleep(time.Second) // Your work. It may block.
-		}
-		return nil
-	}
-
-	err := withLock(ctx, "jobs/daily", work)
-	if errors.Is(err, context.Canceled) {
-		log.Fatal("stopped by a signal")
-	}
-	if err != nil {
-		log.Fatal(err)
-	}
 }

@@ -31,17 +31,20 @@ class NotAcquired extends LockError {}
 /**
  * Waits up to `timeoutMs` for the lock, then returns `work(token, renew)`. Calls may run concurrently.
  *
- * `work` must await `renew` between its steps. To stop waiting early, abort `signal`.
+ * `work` must await `renew` between its steps, and should stop if that returns an operator's revoke request.
+ * To stop waiting early, abort `signal`. Waiters see `metadata`, such as a `traceparent`.
  */
-async function withLock(key, work, { timeoutMs = 90_000, signal } = {}) {
+async function withLock(key, work, options = {}) {
+  const { timeoutMs = 90_000, signal, metadata } = options;
   const started = performance.now();
   const deadline = started + timeoutMs;
   const owner = `${hostname()}:${process.pid}`;
   // Never share a request ID between acquisitions: they would all get the same lock.
   const ids = { key, owner, requestId: randomBytes(16) };
+  const wait = { fields: { ...ids, metadata }, deadline, signal, blocker: "" };
   let token;
   try {
-    const send = (...rpc) => awaitGrant(ids, deadline, signal, ...rpc);
+    const send = (...rpc) => awaitGrant(wait, ...rpc);
     while (!token) token = await call(send, deadline, signal);
     if (performance.now() - started >= Math.min(1, TTL_SECONDS / 10) * 1000) {
       await renew(key, token, deadline, signal); // A late grant may be stale.
@@ -50,7 +53,8 @@ async function withLock(key, work, { timeoutMs = 90_000, signal } = {}) {
   } catch (cause) {
     // In an outage, the cleanup continues in the background.
     await Promise.race([withdraw(ids).catch(() => {}), sleep(250)]);
-    throw new NotAcquired(`not acquired: ${cause?.message}`, { cause });
+    const why = wait.blocker && ` (${wait.blocker})`;
+    throw new NotAcquired(`not acquired: ${cause?.message}${why}`, { cause });
   }
 
   // With these fields, a retry gets RELEASED only if this unlock released the lock.
@@ -68,10 +72,11 @@ async function withLock(key, work, { timeoutMs = 90_000, signal } = {}) {
   return result;
 }
 
-/** Returns the fencing token, or nothing if the stream ends while the request is queued. */
-async function awaitGrant(ids, deadline, signal, locks, ...options) {
+/** Returns the fencing token, or nothing if the stream ends while the request is queued. Updates `wait.blocker`. */
+async function awaitGrant(wait, locks, ...options) {
+  const { fields, deadline, signal } = wait;
   const request = {
-    ...ids,
+    ...fields,
     onDisconnect: "ON_DISCONNECT_GRACE", // A resend keeps the queue position.
     clientRenews: true, // A held lock lasts until its lease expires.
     ttl: duration(TTL_SECONDS * 1000),
@@ -83,7 +88,10 @@ async function awaitGrant(ids, deadline, signal, locks, ...options) {
   if (signal) addAbortSignal(signal, stream);
   let isQueued = false;
   try {
-    for await (const { granted, refused, lost } of stream) {
+    for await (const { queued, granted, refused, lost } of stream) {
+      if (queued?.holder) wait.blocker = describe({ holder: queued.holder });
+      if (refused?.obstacle) wait.blocker = describe(refused.obstacle);
+      if (granted || lost) wait.blocker = "";
       if (granted) return granted.fencingToken;
       if (refused) throw new LockError(refused.reason);
       if (lost) throw new LockError("the lock was lost");
@@ -96,12 +104,26 @@ async function awaitGrant(ids, deadline, signal, locks, ...options) {
   }
 }
 
+/** Says what blocks a request. The server hides owners from clients that may not inspect the key. */
+function describe({ holder, waiter, lockDelayLeft, operator }) {
+  if (holder) {
+    const text = `held by ${holder.owner || "another client"} with fencing token ${holder.fencingToken}`;
+    const trace = holder.metadata?.traceparent ?? "";
+    return /^[0-9a-f-]+$/.test(trace) ? `${text}; traceparent=${trace}` : text;
+  }
+  if (waiter) return `queued behind ${waiter.owner || "another client"}`;
+  if (lockDelayLeft)
+    return "blocked by an earlier lock's lock_delay or min_hold";
+  return operator ? `${operator.by}: ${operator.message ?? ""}` : "";
+}
+
 async function renew(key, token, deadline, signal) {
   const request = { items: [{ key, fencingToken: token }] };
   const { results } = await call(unary("renew", request), deadline, signal);
   if (results[0].status !== "RENEW_STATUS_RENEWED") {
     throw new LockError("the lock was lost");
   }
+  return results[0].revokeRequested;
 }
 
 async function unlock(request) {
@@ -128,32 +150,43 @@ async function call(send, deadline = Infinity, signal) {
     signal?.throwIfAborted();
     // Proxies allow as few as 100 calls per connection. More would block `Unlock`.
     const connection = connections.find(({ calls }) => calls < 50) ?? connect();
-    const timeoutMs = Math.min(4000, deadline - performance.now());
+    const sent = performance.now();
+    const timeoutMs = Math.min(4000, deadline - sent);
     const options = [headers(), { deadline: Date.now() + timeoutMs }];
     let problem;
     connection.calls += 1;
     try {
       return await send(connection.locks, ...options);
     } catch (cause) {
-      signal?.throwIfAborted();
-      if (!(cause.metadata instanceof grpc.Metadata)) throw cause;
-      problem = `${connection.endpoint}: ${cause.details}`;
+      const isStatus = cause.metadata instanceof grpc.Metadata;
+      if (!isStatus && cause.name !== "AbortError") throw cause;
       // An error without a reason comes from the network or a proxy.
-      const hasReason = cause.metadata.get("ticketlock-reason").length > 0;
+      const hasReason = cause.metadata?.get("ticketlock-reason").length > 0;
       const isFinal = hasReason && !TEMPORARY.test(grpc.status[cause.code]);
       if (isFinal) throw new LockError(cause.details, { cause });
-      const isTooLate = performance.now() + 200 >= deadline;
-      if (isTooLate) throw new LockError(problem, { cause });
+
+      problem = `${connection.endpoint}: ${cause.details ?? "no response"}`;
+      if (signal?.aborted || performance.now() + 200 >= deadline) {
+        // Spares the next call a silent server. A shorter attempt proves nothing.
+        if (performance.now() - sent >= 500) moveOn(connection, problem);
+        signal?.throwIfAborted();
+        throw new LockError(problem, { cause });
+      }
     } finally {
       connection.calls -= 1;
     }
 
     await sleep(200);
-    if (!connections.includes(connection)) continue; // Another call has moved on.
-    console.error(problem);
-    for (const { locks } of connections.splice(0)) locks.close(); // Open calls finish.
-    endpoints.push(endpoints.shift());
+    moveOn(connection, problem);
   }
+}
+
+/** Switches to the next endpoint, unless another call already has. */
+function moveOn(failed, problem) {
+  if (!connections.includes(failed)) return;
+  console.error(problem);
+  for (const { locks } of connections.splice(0)) locks.close(); // Open calls finish.
+  endpoints.push(endpoints.shift());
 }
 
 function connect() {
@@ -200,7 +233,9 @@ async function main() {
   async function work(token, renew) {
     for (const step of [1, 2, 3]) {
       if (step > 1) {
-        await renew();
+        const revoke = await renew();
+        if (revoke)
+          throw new Error(`stopped for ${revoke.by}: ${revoke.reason}`);
         await setImmediate(); // Handles a signal that arrived during a blocking step.
         stopping.signal.throwIfAborted();
       }

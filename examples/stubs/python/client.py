@@ -6,11 +6,12 @@ Copy everything above `main` into your application, and call `with_lock`.
 import logging
 import math
 import os
+import re
 import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic, sleep
@@ -23,6 +24,8 @@ from ticketlock.v1.service_pb2_grpc import LockServiceStub
 TTL_SECONDS = 60  # Well above the longest step. A crash blocks the key for this long.
 TEMPORARY = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 
+type Renew = Callable[[], pb.RevokeRequested | None]
+
 
 class LockError(Exception):
     """The lock was lost, or no server confirmed it."""
@@ -34,13 +37,15 @@ class NotAcquired(LockError):
 
 def with_lock[T](
     key: str,
-    work: Callable[[int, Callable[[], None]], T],
+    work: Callable[[int, Renew], T],
     timeout: float = 90,
     check_stop: Callable[[], None] = lambda: None,
+    metadata: Mapping[str, str] | None = None,
 ) -> T:
     """Waits up to `timeout` seconds for the lock, then returns `work(token, renew)`. Thread-safe.
 
-    `work` must call `renew` between its steps. To stop waiting early, raise an exception in `check_stop`.
+    `work` must call `renew` between its steps, and should stop if that returns an operator's revoke request.
+    To stop waiting early, raise an exception in `check_stop`. Waiters see `metadata`, such as a `traceparent`.
     """
     started = monotonic()
     deadline = started + timeout
@@ -48,7 +53,7 @@ def with_lock[T](
     # Never share a request ID between acquisitions: they would all get the same lock.
     ids = {"key": key, "owner": owner, "request_id": os.urandom(16)}
     try:
-        token = acquire(ids, deadline, check_stop)
+        token = acquire({**ids, "metadata": metadata}, deadline, check_stop)
         if monotonic() - started >= min(1, TTL_SECONDS / 10):
             renew(key, token, deadline)  # A late grant may be stale.
     except BaseException as error:
@@ -74,16 +79,18 @@ def with_lock[T](
 
 
 def acquire(
-    ids: dict[str, Any], deadline: float, check_stop: Callable[[], None]
+    fields: dict[str, Any], deadline: float, check_stop: Callable[[], None]
 ) -> int:
     """Resends the request until it is granted, and returns the fencing token."""
     # A resend keeps the queue position, and a held lock lasts until its lease expires.
     request = pb.LockRequest(
-        **ids, on_disconnect=pb.ON_DISCONNECT_GRACE, client_renews=True
+        **fields, on_disconnect=pb.ON_DISCONNECT_GRACE, client_renews=True
     )
     request.ttl.FromMilliseconds(int(TTL_SECONDS * 1000))
+    blocker = ""
 
     def await_grant(locks: LockServiceStub, options: dict[str, Any]) -> int | None:
+        nonlocal blocker
         check_stop()
         seconds_left = min(max(0, deadline - monotonic() - 0.1), 1e9)
         request.wait_timeout.FromMilliseconds(int(seconds_left * 1000))
@@ -93,9 +100,13 @@ def acquire(
             for event in stream:
                 if event.HasField("granted"):
                     return int(event.granted.fencing_token)
+                if event.queued.HasField("holder"):
+                    blocker = describe(pb.Obstacle(holder=event.queued.holder))
                 if event.HasField("refused"):
+                    blocker = describe(event.refused.obstacle) or blocker
                     raise LockError(pb.RefusedReason.Name(event.refused.reason))
                 if event.HasField("lost"):
+                    blocker = ""
                     raise LockError("the lock was lost")
         except grpc.RpcError:
             if event is None:  # Otherwise, the server works and the request is queued.
@@ -105,17 +116,45 @@ def acquire(
         return None
 
     token = None
-    while token is None:
-        token = call(await_grant, deadline)
+    try:
+        while token is None:
+            token = call(await_grant, deadline)
+    except LockError as error:
+        if blocker:
+            raise LockError(f"{error} ({blocker})") from error
+        raise
     check_stop()
     return token
 
 
-def renew(key: str, token: int, deadline: float = math.inf) -> None:
+def describe(obstacle: pb.Obstacle) -> str:
+    """Says what blocks a request. The server hides owners from clients that may not inspect the key."""
+    match obstacle.WhichOneof("kind"):
+        case "holder":
+            holder = obstacle.holder
+            text = f"held by {holder.owner or 'another client'} with fencing token {holder.fencing_token}"
+            trace = holder.metadata.get("traceparent", "")
+            if re.fullmatch("[0-9a-f-]+", trace):
+                text += f"; traceparent={trace}"
+            return text
+        case "waiter":
+            return f"queued behind {obstacle.waiter.owner or 'another client'}"
+        case "lock_delay_left":
+            return "blocked by an earlier lock's lock_delay or min_hold"
+        case "operator":
+            return f"{obstacle.operator.by}: {obstacle.operator.message}"
+    return ""
+
+
+def renew(
+    key: str, token: int, deadline: float = math.inf
+) -> pb.RevokeRequested | None:
     request = pb.RenewRequest(items=[{"key": key, "fencing_token": token}])
     response = call(lambda locks, options: locks.Renew(request, **options), deadline)
-    if response.results[0].status != pb.RENEW_STATUS_RENEWED:
+    (result,) = response.results
+    if result.status != pb.RENEW_STATUS_RENEWED:
         raise LockError("the lock was lost")
+    return result.revoke_requested if result.HasField("revoke_requested") else None
 
 
 def unlock(fields: dict[str, Any]) -> Any:
@@ -133,10 +172,10 @@ def withdraw(ids: dict[str, Any]) -> None:
 
 def call[T](send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:
     """Tries the servers in turn until the deadline, but for at most 35 s."""
-    global free_slots
     deadline = min(deadline, monotonic() + 35)
     while True:
-        options = {"timeout": min(4, deadline - monotonic()), "metadata": headers()}
+        timeout = min(4, deadline - monotonic())
+        options = {"timeout": timeout, "metadata": headers()}
         with mutex:
             endpoint, slots = endpoints[0].strip(" /"), free_slots
             if not slots:
@@ -149,18 +188,28 @@ def call[T](send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf
             problem = f"{endpoint}: {error.details()}"
             # An error without a reason comes from the network or a proxy.
             has_reason = "ticketlock-reason" in dict(error.trailing_metadata() or ())
-            is_final = has_reason and error.code().name not in TEMPORARY
-            if is_final or monotonic() + 0.2 >= deadline:
+            if has_reason and error.code().name not in TEMPORARY:
                 raise LockError(error.details()) from error
+            if monotonic() + 0.2 >= deadline:
+                # Spares the next call a silent server. A shorter attempt proves nothing.
+                if timeout >= 0.5:
+                    move_on(slots, problem)
+                raise LockError(problem) from error
         finally:
             slots.append(locks)
 
         sleep(0.2)
-        with mutex:
-            if slots is free_slots:  # Otherwise, another thread has moved on.
-                logging.getLogger(__name__).warning(problem)
-                free_slots = []  # The garbage collector closes the old connections.
-                endpoints.append(endpoints.pop(0))
+        move_on(slots, problem)
+
+
+def move_on(failed_slots: list[LockServiceStub], problem: str) -> None:
+    """Switches to the next endpoint, unless another thread already has."""
+    global free_slots
+    with mutex:
+        if failed_slots is free_slots:
+            logging.getLogger(__name__).warning(problem)
+            free_slots = []  # The garbage collector closes the old connections.
+            endpoints.append(endpoints.pop(0))
 
 
 def connect(endpoint: str) -> grpc.Channel:
@@ -200,11 +249,12 @@ def main() -> None:
         if stopping.is_set():
             sys.exit("stopped by a signal")
 
-    def work(token: int, renew: Callable[[], None]) -> None:
+    def work(token: int, renew: Renew) -> None:
         for step in (1, 2, 3):
             if step > 1:
                 check_stop()
-                renew()
+                if revoke := renew():
+                    sys.exit(f"stopped for {revoke.by}: {revoke.reason}")
             print(f"step {step} with token {token}", flush=True)
             sleep(1)  # Your work. It may block.
 

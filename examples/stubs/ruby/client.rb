@@ -18,9 +18,10 @@ class NotAcquired < LockError; end
 
 # Waits up to `timeout` seconds for the lock, then yields `token, renew` and returns the block's result. Thread-safe.
 #
-# The block must call `renew` between its steps. To stop waiting early, raise an exception in `check_stop`.
-def with_lock(key, timeout: 90, check_stop: -> {})
-  token = acquire(key, now + timeout, check_stop)
+# The block must call `renew` between its steps, and should stop if that returns an operator's revoke request.
+# To stop waiting early, raise an exception in `check_stop`. Waiters see `metadata`, such as a `traceparent`.
+def with_lock(key, timeout: 90, check_stop: -> {}, metadata: {})
+  token = acquire(key, metadata, now + timeout, check_stop)
   begin
     yield token, -> { renew(key, token) }
   rescue Exception
@@ -39,15 +40,16 @@ def with_lock(key, timeout: 90, check_stop: -> {})
 end
 
 # Resends the request until it is granted, and returns the fencing token.
-def acquire(key, deadline, check_stop)
+def acquire(key, metadata, deadline, check_stop)
   started = now
   # Never share a request ID between acquisitions: they would all get the same lock.
   ids = { key: key, owner: "#{Socket.gethostname}:#{Process.pid}", request_id: SecureRandom.bytes(16) }
   token = nil
+  blocker = nil
   while token.nil?
     token = call(deadline) do |locks, options|
       check_stop.call
-      await_grant(locks, options, ids, deadline)
+      await_grant(locks, options, { **ids, metadata: metadata }, deadline) { |obstacle| blocker = describe(obstacle) }
     end
   end
   renew(key, token, deadline) if now - started >= [1, TTL_SECONDS / 10.0].min # A late grant may be stale.
@@ -55,16 +57,16 @@ def acquire(key, deadline, check_stop)
   is_acquired = true
   token
 rescue LockError => error
-  raise NotAcquired, "not acquired: #{error.message}"
+  raise NotAcquired, "not acquired: #{error.message}#{" (#{blocker})" if blocker}"
 ensure
   # In an outage, the cleanup continues in the background.
   Thread.new { withdraw(ids) }.join(0.25) unless is_acquired
 end
 
-# Returns the fencing token, or nil if the stream ends while the request is queued.
-def await_grant(locks, options, ids, deadline)
+# Returns the fencing token, or nil if the stream ends while the request is queued. Yields what blocks the request.
+def await_grant(locks, options, fields, deadline)
   request = V1::LockRequest.new(
-    **ids,
+    **fields,
     on_disconnect: :ON_DISCONNECT_GRACE, # A resend keeps the queue position.
     client_renews: true, # A held lock lasts until its lease expires.
     ttl: duration(TTL_SECONDS),
@@ -73,6 +75,9 @@ def await_grant(locks, options, ids, deadline)
   stream = locks.lock(request, return_op: true, **options)
   is_queued = false
   stream.execute.each do |event|
+    yield V1::Obstacle.new(holder: event.queued.holder) if event.queued&.holder
+    yield event.refused.obstacle if event.refused&.obstacle
+    yield V1::Obstacle.new if event.granted || event.lost
     return event.granted.fencing_token if event.granted
     raise LockError, event.refused.reason.to_s if event.refused
     raise LockError, "the lock was lost" if event.lost
@@ -89,10 +94,29 @@ ensure
   stream&.cancel
 end
 
+# Says what blocks a request. The server hides owners from clients that may not inspect the key.
+def describe(obstacle)
+  case obstacle.kind
+  when :holder
+    text = "held by #{owner_name(obstacle.holder)} with fencing token #{obstacle.holder.fencing_token}"
+    trace = obstacle.holder.metadata["traceparent"]
+    trace&.match?(/\A[0-9a-f-]+\z/) ? "#{text}; traceparent=#{trace}" : text
+  when :waiter then "queued behind #{owner_name(obstacle.waiter)}"
+  when :lock_delay_left then "blocked by an earlier lock's lock_delay or min_hold"
+  when :operator then "#{obstacle.operator.by}: #{obstacle.operator.message}"
+  end
+end
+
+def owner_name(client)
+  client.owner.empty? ? "another client" : client.owner
+end
+
 def renew(key, token, deadline = Float::INFINITY)
   request = V1::RenewRequest.new(items: [{ key: key, fencing_token: token }])
   response = call(deadline) { |locks, options| locks.renew(request, **options) }
   raise LockError, "the lock was lost" unless response.results[0].status == :RENEW_STATUS_RENEWED
+
+  response.results[0].revoke_requested
 end
 
 def unlock(fields)
@@ -113,7 +137,8 @@ end
 def call(deadline = Float::INFINITY)
   deadline = [deadline, now + 35].min
   loop do
-    options = { deadline: Time.now + [4, deadline - now].min, metadata: headers }
+    timeout = [4, deadline - now].min
+    options = { deadline: Time.now + timeout, metadata: headers }
     connection = MUTEX.synchronize do
       # Proxies allow as few as 100 calls per connection. More would block `Unlock`.
       free = CONNECTIONS.find { |open| open.calls < 50 } || connect
@@ -126,19 +151,29 @@ def call(deadline = Float::INFINITY)
       problem = "#{connection.endpoint}: #{error.details}"
       # An error without a reason comes from the network or a proxy.
       raise LockError, error.details if error.metadata.key?("ticketlock-reason") && !TEMPORARY.include?(error.class)
-      raise LockError, problem if now + 0.2 >= deadline
+
+      if now + 0.2 >= deadline
+        # Spares the next call a silent server. A shorter attempt proves nothing.
+        move_on(connection, problem) if timeout >= 0.5
+        raise LockError, problem
+      end
     ensure
       MUTEX.synchronize { connection.calls -= 1 }
     end
 
     sleep 0.2
-    MUTEX.synchronize do
-      next unless CONNECTIONS.any? { |open| open.equal?(connection) } # Another thread has moved on.
+    move_on(connection, problem)
+  end
+end
 
-      warn problem
-      CONNECTIONS.clear # They close when they are garbage collected.
-      ENDPOINTS.rotate!
-    end
+# Switches to the next endpoint, unless another thread already has.
+def move_on(failed, problem)
+  MUTEX.synchronize do
+    next unless CONNECTIONS.any? { |open| open.equal?(failed) }
+
+    warn problem
+    CONNECTIONS.clear # They close when they are garbage collected.
+    ENDPOINTS.rotate!
   end
 end
 
@@ -190,7 +225,8 @@ def main
     (1..3).each do |step|
       if step > 1
         check_stop.call
-        renew.call
+        revoke = renew.call
+        abort "stopped for #{revoke.by}: #{revoke.reason}" if revoke
       end
       puts "step #{step} with token #{token}"
       $stdout.flush

@@ -19,7 +19,7 @@ class BusyMachineTest(unittest.TestCase):
     def test_16_holders_keep_their_locks_beside_eight_busy_loops(self) -> None:
         code = Path(__file__).with_name("stream_holder.cc").read_text()
         site = LocalSite(self.enterContext(ExitStack()))
-        scene = Scene(site, build(CPP, "stream-holder", code))
+        scene = Scene(site, build(CPP, "stream-holder", {CPP.source.name: code}))
         for _ in range(8):
             self.enterContext(Child("sh", "-c", "while :; do :; done"))
 

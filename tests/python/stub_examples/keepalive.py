@@ -66,7 +66,9 @@ def play(program: Program, options: str, ttl_seconds: int, failure: Failure) -> 
 class KeepaliveTest(unittest.TestCase):
     def check(self, language: Language, options: dict[str, int]) -> None:
         source = Path(__file__).with_name(f"keepalive_holder{language.source.suffix}")
-        program = build(language, "keepalive", source.read_text())
+        program = build(
+            language, "keepalive", {language.source.name: source.read_text()}
+        )
         with ThreadPoolExecutor(4) as pool:
             runs = {
                 (ttl, failure.__name__): pool.submit(

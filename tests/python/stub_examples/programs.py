@@ -4,7 +4,7 @@ import os
 import re
 import shutil
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
@@ -16,6 +16,9 @@ EXAMPLES = ROOT / "examples/stubs"
 COPY = TARGET / "stub-examples"
 VARIABLES = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 COMPILE_SECONDS = 900
+
+# The text of each source file, by its name.
+Files = dict[str, str]
 
 
 @dataclass(frozen=True)
@@ -32,6 +35,8 @@ class Language:
     imports: str = ""
     # Replaces `work` for concurrent calls, if that would block all of them.
     concurrent_work: str = ""
+    # The file with `main`, if that is not `source`.
+    main: Path | None = None
 
 
 PYTHON = Language(
@@ -46,8 +51,8 @@ PYTHON = Language(
 GO = Language(
     "Go",
     EXAMPLES / "go/client.go",
-    work='runtime.GC(); fmt.Println("blocked"); if _, err := fmt.Scan(new(string)); err != nil { return err }',
-    call='withLock(ctx, "jobs/daily", work)',
+    work='_ = time.Second; runtime.GC(); fmt.Println("blocked"); if _, err := fmt.Scan(new(string)); err != nil { return err }',
+    call='withLock(ctx, "jobs/daily", nil, work)',
     concurrent_calls="""func() error {
         results := make(chan error)
         for i := 0; i < 8; i++ { go func() { results <- CALL }() }
@@ -55,6 +60,7 @@ GO = Language(
         return nil
     }()""",
     imports='"runtime"',
+    main=EXAMPLES / "go/main.go",
 )
 NODE = Language(
     "Node.js",
@@ -127,13 +133,8 @@ def generate(name: str, lines: list[str]) -> Path:
     return folder
 
 
-def build(
-    language: Language, variant: str, code: str, beside: Path | None = None
-) -> Program:
-    """Builds this code in place of the example. The last line in the README is `[BUILD &&] RUN`.
-
-    `beside` is a second source file, which then contains the entry point.
-    """
+def build(language: Language, variant: str, files: Files) -> Program:
+    """Builds these files in place of the example. The last line in the README is `[BUILD &&] RUN`."""
     (block,) = blocks("examples/stubs/README.md", "sh", language.heading)
     *generate_lines, last_line = block.splitlines()
     *build_lines, command = last_line.split(" && ")
@@ -145,31 +146,35 @@ def build(
     for path in language.source.parent.iterdir():
         if path.name in ("go.mod", "go.sum", "node_modules"):
             (folder / path.name).symlink_to(path)
-    name = language.source.name
-    (folder / name).write_text(code)
-    if beside:
-        shutil.copy(beside, folder)
-        build_lines = [f"{line} {beside.name}" for line in build_lines]
-        command = command.replace(name, beside.name)
+    for name, code in files.items():
+        (folder / name).write_text(code)
 
     run_lines(build_lines, folder)
     return Program(folder, command)
 
 
+def sources(language: Language) -> Files:
+    paths = filter(None, [language.source, language.main])
+    return {path.name: path.read_text() for path in paths}
+
+
 @cache
 def unchanged(language: Language) -> Program:
-    return build(language, "unchanged", language.source.read_text())
+    return build(language, "unchanged", sources(language))
 
 
-def replace_once(pattern: str, replacement: str, code: str) -> str:
-    code, count = re.subn(pattern, replacement, code)
+def replace_once(pattern: str, replacement: str, files: Files) -> Files:
+    count = sum(len(re.findall(pattern, code)) for code in files.values())
     assert count == 1, f"{pattern} occurs {count} times"
-    return code
+    return {name: re.sub(pattern, replacement, code) for name, code in files.items()}
 
 
-def with_work(language: Language, work: str) -> str:
-    code = replace_once(r"\S.* Your work\..*", work, language.source.read_text())
-    return re.sub(r"(?m)^import.*", rf"\g<0>\n{language.imports}", code, count=1)
+def with_work(language: Language, work: str) -> Files:
+    files = replace_once(r"\S.* Your work\..*", work, sources(language))
+    main = (language.main or language.source).name
+    imports = rf"\g<0>\n{language.imports}"
+    files[main] = re.sub(r"(?m)^import.*", imports, files[main], count=1)
+    return files
 
 
 @cache
@@ -181,32 +186,34 @@ def controlled(language: Language) -> Program:
 @cache
 def short_lease(language: Language) -> Program:
     """Like `controlled`, with a lease of 2 s."""
-    code = replace_once(r"= 60\b", "= 2", with_work(language, language.work))
-    return build(language, "short-lease", code)
+    files = replace_once(r"= 60\b", "= 2", with_work(language, language.work))
+    return build(language, "short-lease", files)
 
 
 @cache
 def long_lease(language: Language) -> Program:
     """Like `controlled`, with a lease of 10 minutes."""
-    code = replace_once(r"= 60\b", "= 600", with_work(language, language.work))
-    return build(language, "long-lease", code)
+    files = replace_once(r"= 60\b", "= 600", with_work(language, language.work))
+    return build(language, "long-lease", files)
 
 
 @cache
 def concurrent(language: Language) -> Program:
     """Like `controlled`, with eight concurrent calls in one process."""
-    code = with_work(language, language.concurrent_work or language.work)
+    files = with_work(language, language.concurrent_work or language.work)
     calls = language.concurrent_calls.replace("CALL", language.call)
-    code = replace_once(re.escape(language.call), calls, code)
-    return build(language, "concurrent", code)
+    files = replace_once(re.escape(language.call), calls, files)
+    return build(language, "concurrent", files)
 
 
 @cache
 def driven(language: Language) -> Program:
     """Returns a service that takes the locks that the test asks for. See drivers/driver.py."""
     driver = Path(__file__).with_name("drivers") / f"driver{language.source.suffix}"
-    code = language.source.read_text()
+    name, code = language.source.name, language.source.read_text()
     if language in (NODE, CPP):
         recipe, _ = re.split("async function main|std::atomic<bool> is_stopping", code)
-        return build(language, "driven", recipe + driver.read_text())
-    return build(language, "driven", code.replace("func main", "func example"), driver)
+        return build(language, "driven", {name: recipe + driver.read_text()})
+
+    program = build(language, "driven", {name: code, driver.name: driver.read_text()})
+    return replace(program, command=program.command.replace(name, driver.name))

@@ -115,7 +115,8 @@ class Scene:
 
     def start(self, *arguments: str, **variables: str) -> Client:
         in_folder = ["env", f"--chdir={self.program.folder}"]
-        command = shlex.join([*in_folder, *self.program.command.split(), *arguments])
+        words = shlex.split(self.program.command)
+        command = shlex.join([*in_folder, *words, *arguments])
         client = Client(
             *self.site.shell(f"exec {command}"),
             env=self.site.variables | variables,

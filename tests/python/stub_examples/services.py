@@ -1,21 +1,25 @@
 """Situations of a service that calls the recipe from many threads. drivers/driver.py describes the program."""
 
+import os
 import re
 import signal
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from manual.standby_site import STANDBY
+from processes import Child
 from support.pauses import wait_for
 
-from stub_examples.scene import KEY, Scene
+from stub_examples.scene import KEY, GrantRelay, Scene
 
 # What a call may take beyond its timeout: 0.25 s for its cleanup, and the rest for a loaded machine.
 OVERRUN_SECONDS = 1
 WORKERS = 12
 # The number of calls that have to succeed before a failure, and again after it.
 CALLS = 100
+TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 
 class Result(NamedTuple):
@@ -26,8 +30,8 @@ class Result(NamedTuple):
 
 
 class Service:
-    def __init__(self, scene: Scene) -> None:
-        self.program = scene.start()
+    def __init__(self, scene: Scene, traceparent: str = TRACEPARENT) -> None:
+        self.program = scene.start(TRACEPARENT=traceparent)
         self.gates = scene.site.folder
         self.keys: dict[str, str] = {}
 
@@ -57,6 +61,10 @@ class Service:
         result = self.next_result()
         assert result.outcome == "ok", result
         return result
+
+    def logged(self) -> list[str]:
+        """Returns what the recipe has logged so far, which is each move to another endpoint."""
+        return [it for it in self.program.seen if not re.match("enter|leave|done", it)]
 
     def check_no_overlap(self) -> None:
         """Checks that the critical sections of each key were disjoint, and had increasing tokens."""
@@ -161,13 +169,78 @@ def check_timeouts(service: Service) -> list[Result]:
 
 
 def timeout(scene: Scene) -> None:
-    """A call for a held key ends on time, and leaves the queue."""
+    """A call for a held key ends on time, names the holder and its trace, and leaves the queue."""
     service = Service(scene)
-    service.hold(KEY)
-    service.hold("cancelled/key")
-    check_timeouts(service)
+    tokens = {key: service.hold(key)[1] for key in (KEY, "cancelled/key")}
+    owner = scene.show(KEY)["holders"][0]["owner"]
+    for result in check_timeouts(service):
+        token = tokens[service.keys[result.name]]
+        holder = (
+            f"(held by {owner} with fencing token {token}; traceparent={TRACEPARENT})"
+        )
+        assert result.message.endswith(holder), result
     assert not scene.waiters()
     assert not scene.show("cancelled/key")["waiters"]
+
+
+def other_blockers(scene: Scene) -> None:
+    """A timeout names a freeze or a minimum hold. It leaves out a `traceparent` that could forge a log line."""
+    service = Service(scene, traceparent="00\nforged")
+    _, token = service.hold("held")
+    scene.command("freeze frozen --for 10m --reason migration")
+    scene.command("lock delayed --min-hold 10m -- true")
+    endings = {
+        "held": f"with fencing token {token})",
+        "frozen": ": migration)",
+        "delayed": "lock_delay or min_hold)",
+    }
+
+    def names_blocker(key: str) -> bool:
+        service.call(key, timeout=1)
+        return service.next_result().message.endswith(endings[key])
+
+    # On a loaded machine, the call's deadline can overtake the server's refusal.
+    for key in endings:
+        wait_for(f"the blocker of {key}", partial(names_blocker, key))
+
+
+def move_on_after(scene: Scene, key: str, seconds: float) -> None:
+    """The second endpoint is active, but the first stops responding. Only one call fails because of that."""
+    relay = GrantRelay(scene.site)
+    scene.site.variables["TICKETLOCK_ENDPOINT"] = f"{relay.endpoint},127.0.0.1:8476"
+    service = Service(scene)
+    service.call(KEY)
+    relay.await_grant()
+    relay.decide("forward")
+    service.next_success()
+
+    relay.process.send_signal(signal.SIGSTOP)
+    scene.site.cleanup.callback(relay.process.kill)
+    os.waitid(os.P_PID, relay.process.pid, os.WSTOPPED | os.WNOWAIT)
+    service.call(key, timeout=seconds)
+    assert service.next_result().outcome == "not-acquired"
+    service.call(key, timeout=2)
+    service.next_success()
+
+
+def silent_endpoint(scene: Scene) -> None:
+    move_on_after(scene, KEY, seconds=4)
+
+
+def silent_endpoint_and_cancellation(scene: Scene) -> None:
+    move_on_after(scene, "cancelled/key", seconds=1)
+
+
+def very_short_timeouts(scene: Scene) -> None:
+    """Calls that leave the server no time to answer do not send the others to the next endpoint."""
+    service = Service(scene)
+    service.hold(KEY)
+    for number in range(20):
+        service.call(KEY, timeout=number / 1000)
+        assert service.next_result().outcome == "not-acquired"
+    service.call("jobs/other")
+    service.next_success()
+    assert not service.logged(), service.logged()
 
 
 def timeout_in_an_outage(scene: Scene) -> None:
@@ -188,6 +261,11 @@ def timeout_in_an_outage(scene: Scene) -> None:
 
 def replaced_connections(scene: Scene) -> None:
     """An outage replaces the connection about a hundred times, and the old ones do not pile up."""
+    # Without a client at the active server, the standby would take over.
+    command = scene.site.shell("exec ticketlock lock jobs/other -- sleep infinity")
+    scene.site.cleanup.enter_context(Child(*command, env=scene.site.variables))
+    wait_for("that client", lambda: scene.tokens("jobs/other"))
+
     scene.site.variables["TICKETLOCK_ENDPOINT"] = STANDBY
     service = Service(scene)
     service.call(KEY, timeout=25)
@@ -213,4 +291,5 @@ def impatient_callers(scene: Scene) -> None:
     wait_for(
         "only that lock",
         lambda: re.findall(r'"key": ?"(.*?)"', scene.command("ls -o json")) == [KEY],
+        details=lambda: scene.command("ls") + "\n".join(service.logged()),
     )

@@ -1,5 +1,6 @@
 """Situations in which the server and the network work."""
 
+import socket
 import time
 
 from processes import BOUND_SECONDS
@@ -11,6 +12,7 @@ from stub_examples.scene import KEY, GrantRelay, Scene
 TTL_SECONDS = 60
 # Longer than the server's pings allow, than the default lease, and than the examples repeat a failed call.
 LONG_STEP_SECONDS = 36
+OPERATOR = f"ann/ann@{socket.gethostname()}"
 
 
 def as_printed(scene: Scene) -> None:
@@ -101,7 +103,18 @@ def refusal(scene: Scene) -> None:
     scene.take()
     waiter = scene.start_waiter()
     scene.command(f"cancel {KEY} --ticket {scene.tickets()[0]} --reason test")
-    waiter.check_end(status=1, steps=0, text="not acquired: REFUSED_REASON_REVOKED")
+    text = f"not acquired: REFUSED_REASON_REVOKED ({OPERATOR}: test)"
+    waiter.check_end(status=1, steps=0, text=text)
+
+
+def revoke(scene: Scene) -> None:
+    """The holder learns of a revoke from its next renewal, and releases the lock long before the deadline."""
+    holder = scene.start()
+    holder.await_step(1)
+    scene.command(f"revoke {KEY} --within 10m --reason hotfix")
+    holder.end_steps(1)
+    holder.check_end(status=1, steps=1, text=f"stopped for {OPERATOR}: hotfix")
+    assert not scene.tokens()
 
 
 def loss(scene: Scene) -> None:

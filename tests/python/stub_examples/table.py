@@ -2,7 +2,7 @@
 
 import unittest
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 
 from manual.sites import LocalSite, TeamSite
@@ -28,6 +28,7 @@ QUICK: Table = {
     situations.one_connection: LocalSite,
     situations.prompt_grant: LocalSite,
     situations.refusal: TeamSite,
+    situations.revoke: TeamSite,
     situations.loss: TeamSite,
     situations.failed_work: TeamSite,
     situations.terminated: TeamSite,
@@ -40,6 +41,10 @@ QUICK: Table = {
     outages.grant_lost_with_its_connection: LocalSite,
     outages.active_server_stopped: StandbySite,
     services.timeout: LocalSite,
+    services.other_blockers: LocalSite,
+    services.silent_endpoint: LocalSite,
+    services.silent_endpoint_and_cancellation: LocalSite,
+    services.very_short_timeouts: LocalSite,
     services.timeout_in_an_outage: LocalSite,
 }
 OUTAGES: Table = {
@@ -108,7 +113,10 @@ def check_table(
             for language in languages:
                 name = f"{situation.__name__} in {language.heading}"
                 runs[name] = pool.submit(play, situation, site_type, build(language))
+    check_runs(test, runs)
 
+
+def check_runs(test: unittest.TestCase, runs: dict[str, Future[None]]) -> None:
     for name, run in runs.items():
         with test.subTest(name):
             run.result()

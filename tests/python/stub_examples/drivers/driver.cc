@@ -9,7 +9,7 @@ void Run(const std::string& line) {
   std::string name, key, gate;
   double seconds = 0;
   std::istringstream(line) >> name >> key >> seconds >> gate;
-  const auto work = [&](uint64_t token, const std::function<void()>& renew) {
+  const auto work = [&](uint64_t token, const RenewFunction& renew) {
     renew();
     Say("enter " + name + " " + std::to_string(token));
     do std::this_thread::sleep_for(10ms);
@@ -20,7 +20,8 @@ void Run(const std::string& line) {
   const auto started = Clock::now();
   std::string outcome = "ok", message;
   try {
-    WithLock(key, work, std::chrono::duration_cast<Clock::duration>(seconds * 1.0s));
+    WithLock(key, work, std::chrono::duration_cast<Clock::duration>(seconds * 1.0s), [] {},
+             {{"traceparent", Variable("TRACEPARENT")}});
   } catch (const std::exception& error) {
     outcome = dynamic_cast<const NotAcquired*>(&error) ? "not-acquired" : "failed";
     message = error.what();

@@ -1,4 +1,4 @@
-// Is compiled together with the example, whose main is renamed. See driver.py.
+// Replaces main.go of the example. See driver.py.
 package main
 
 import (
@@ -15,8 +15,8 @@ func run(line string) {
 	var name, key, gate string
 	var seconds float64
 	fmt.Sscan(line, &name, &key, &seconds, &gate)
-	work := func(token uint64, renew func() error) error {
-		if err := renew(); err != nil {
+	work := func(token uint64, renew renewFunc) error {
+		if _, err := renew(); err != nil {
 			return err
 		}
 		fmt.Println("enter", name, token)
@@ -40,7 +40,7 @@ func run(line string) {
 	}
 
 	outcome := "ok"
-	err := withLock(ctx, key, work)
+	err := withLock(ctx, key, map[string]string{"traceparent": os.Getenv("TRACEPARENT")}, work)
 	if errors.As(err, &notAcquiredError{}) {
 		outcome = "not-acquired"
 	} else if err != nil {

@@ -20,7 +20,8 @@ async function run(name, key, timeout, gate) {
     ? { signal: AbortSignal.timeout(Math.ceil(timeout * 1000)) }
     : { timeoutMs: timeout * 1000 };
   try {
-    await withLock(key, work, limit);
+    const metadata = { traceparent: process.env.TRACEPARENT };
+    await withLock(key, work, { ...limit, metadata });
   } catch (error) {
     outcome = error instanceof NotAcquired ? "not-acquired" : "failed";
     message = error.message;

@@ -1,16 +1,16 @@
 """Imports the example, and starts a concurrent call for each line of input: NAME KEY TIMEOUT_SECONDS GATE.
 
 The work renews, prints `enter NAME TOKEN`, sleeps until the file GATE exists, and prints `leave NAME`. The call ends with
-`done NAME OUTCOME SECONDS MESSAGE`, where the outcome is `ok`, `not-acquired` or `failed`.
+`done NAME OUTCOME SECONDS MESSAGE`, where the outcome is `ok`, `not-acquired` or `failed`. Each request has the variable
+TRACEPARENT as its metadata.
 """
 
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable
 
-from client import NotAcquired, with_lock
+from client import NotAcquired, Renew, with_lock
 
 
 def say(line: str) -> None:
@@ -18,7 +18,7 @@ def say(line: str) -> None:
 
 
 def run(name: str, key: str, timeout: str, gate: str) -> None:
-    def work(token: int, renew: Callable[[], None]) -> None:
+    def work(token: int, renew: Renew) -> None:
         renew()
         say(f"enter {name} {token}")
         time.sleep(0.01)
@@ -29,7 +29,8 @@ def run(name: str, key: str, timeout: str, gate: str) -> None:
     started = time.monotonic()
     outcome, message = "ok", ""
     try:
-        with_lock(key, work, float(timeout))
+        metadata = {"traceparent": os.environ["TRACEPARENT"]}
+        with_lock(key, work, float(timeout), metadata=metadata)
     except Exception as error:
         outcome = "not-acquired" if isinstance(error, NotAcquired) else "failed"
         message = str(error)

@@ -6,7 +6,7 @@ def run(name, key, timeout, gate)
   started = now
   outcome = "ok"
   begin
-    with_lock(key, timeout: timeout.to_f) do |token, renew|
+    with_lock(key, timeout: timeout.to_f, metadata: { "traceparent" => ENV.fetch("TRACEPARENT") }) do |token, renew|
       renew.call
       $stdout.write "enter #{name} #{token}\n"
       sleep 0.01
