@@ -46,6 +46,7 @@ for language in "$@"; do
     rust)
       cargo fmt --all "${check[@]}"
       cargo fmt --manifest-path tests/outside/Cargo.toml "${check[@]}"
+      cargo fmt --manifest-path examples/stubs/rust/Cargo.toml "${check[@]}"
       ;;
     web)
       with_files '\.([cm]?[jt]sx?|css|html)$' prettier "${prettier_mode[@]}" --no-config --log-level warn

@@ -1,4 +1,4 @@
-"""The program of the guide to stubs only works under its lock, and leaves no lock behind."""
+"""The program that calls the recipe in the guide to stubs only works under its lock, and leaves no lock behind."""
 
 import os
 import re
@@ -12,9 +12,10 @@ from manual.examples import LocalTest, Terminal, blocks
 
 GUIDE = "docs/guides/stubs.md"
 KEY = "jobs/daily"
-PROGRAM, EXCERPT = blocks(GUIDE, "python")
-(GENERATE,) = blocks(GUIDE, "sh")
-(COMMANDS,) = blocks(GUIDE, "console")
+SECTION = "Add timeouts and failover with the recipe"
+(PROGRAM,) = blocks(GUIDE, "python", SECTION)
+(GENERATE,) = blocks(GUIDE, "sh", SECTION)
+(COMMANDS,) = blocks(GUIDE, "console", SECTION)
 # The default time for which the server keeps a request without a stream.
 GRACE_SECONDS = 10
 # From this age of its request on, the program renews a grant before it starts to work.
@@ -41,9 +42,6 @@ class PrintedProgramTest(LocalTest):
         self.output_of(GENERATE)
         (self.folder / "job.py").write_text(PROGRAM)
         self.check_console(COMMANDS)
-
-    def test_the_guide_quotes_the_recipe(self) -> None:
-        self.assertIn(EXCERPT, (ROOT / "examples/stubs/python/client.py").read_text())
 
 
 class ControlledWorkTest(LocalTest):
@@ -181,7 +179,10 @@ class ControlledWorkTest(LocalTest):
     def test_the_wait_is_limited(self) -> None:
         self.edit_program("timeout=90", "timeout=1")
         self.take(KEY)
-        self.check_no_work(self.start_copy().finish(), "REFUSED_REASON_WAIT_TIMEOUT")
+        message = (
+            r"REFUSED_REASON_WAIT_TIMEOUT \(held by other with fencing token \d+\)"
+        )
+        self.check_no_work(self.start_copy().finish(), message)
 
     def test_sigterm_frees_the_key(self) -> None:
         holder = self.start_copy()

@@ -1,0 +1,1 @@
+"""Tests the minimal programs of the guide to stubs."""
