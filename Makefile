@@ -54,7 +54,7 @@
 #                    Embeds the server in new projects that use sqlx, sea-orm, diesel or the latest rusqlite.
 #   test-clients     Tests the Go and Java clients in new projects with other versions of gRPC, and with Go's race detector.
 #   test-databases   Runs the database tests on MySQL, Valkey, Redis, PgBouncer, and newer versions of PostgreSQL and etcd.
-#   test-stubs       Tests examples/stubs in all five languages, client keepalive, and C++ lock holders on a loaded machine.
+#   test-stubs       Tests examples/stubs in all languages, 2,000 holders on one channel, client keepalive, and C++ holders on a loaded machine.
 #   test-systems     Compiles the crates for macOS, Windows and Linux on arm64, and the tests for macOS.
 #   test-portable    Runs the CLI tests on Linux with the process and signal handling code for macOS.
 #   test-conversion  Builds 0.1.0, and converts its store while a client holds a lock. Requires the Git history.

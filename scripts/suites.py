@@ -227,6 +227,7 @@ SUITES = {
             "*/stub_examples/whole_table.py",
             "*/stub_examples/busy_machine.py",
             "*/stub_examples/keepalive.py",
+            "*/minimal_stubs/many_holders.py",
         ],
     ),
     "pgbouncer": Suite(needs=["databases"], python=["*/faults/pgbouncer.py"]),
