@@ -98,7 +98,7 @@ impl Service {
         let mut listing = Listing::default();
         let mut walk = None;
         let shards = u64::from(self.shards().get());
-        let scan = shard::reads::scan(&self.shards, |rules, step| {
+        let scan = shard::scan(&self.shards, |rules, step| {
             // If the shard has only a few selected keys, the first scan step adds them all. Otherwise, it only chooses
             // between a folder walk and a full scan for the remaining steps.
             if step == 0 {
