@@ -6,6 +6,8 @@
 //! connection gracefully nor keep an idle HTTP/1.1 connection for more than 30 s.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,7 +111,7 @@ impl Transport {
         // Errors only concern this client.
         tokio::select! {
             biased;
-            _ = &mut serving => return,
+            _ = in_turns(serving.as_mut(), &connection) => return,
             () = connection.until_asked_to_reconnect() => {}
             () = self.until_replaced() => {}
             () = self.until_stopped() => {}
@@ -118,7 +120,7 @@ impl Transport {
         // A graceful shutdown lets open streams finish, so their locks see no disconnect. The client's next connection
         // lets a load balancer choose another server.
         serving.as_mut().graceful_shutdown();
-        let _ = serving.await;
+        let _ = in_turns(serving, &connection).await;
     }
 
     /// Answers a request. Asks the client to reconnect if it needs another connection.
@@ -172,6 +174,14 @@ impl Transport {
         }
         std::future::pending().await
     }
+}
+
+/// Serves a connection, which reads a limited number of bytes in each poll.
+fn in_turns<F: Future>(mut serving: Pin<&mut F>, connection: &Connection) -> impl Future<Output = F::Output> {
+    poll_fn(move |context| {
+        connection.start_turn();
+        serving.as_mut().poll(context)
+    })
 }
 
 /// Applies `header-list-bytes-max` to HTTP/1.1, where the library only limits its buffer, and only approximately.

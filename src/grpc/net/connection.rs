@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::types::{DetachCause, SameOwner, Time};
+use ticketlock_proto::task_group::yield_turn;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
@@ -34,6 +35,9 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bound: over-limit connections that are kept open briefly, only to send their clients an error.
 const REFUSED_MAX: usize = 32;
+/// The bytes that a connection reads before other connections get their turn. The HTTP/2 library would otherwise start
+/// all the thousands of calls that have arrived, which delays other clients' renewals.
+const TURN_BYTES: usize = 16 * 1024;
 
 /// The open connections of a server.
 pub struct Connections {
@@ -108,6 +112,8 @@ pub struct Connection {
     exceeded: Option<ExceededLimit>,
     /// The number of bytes received. Counting stops once it reaches `HANDSHAKE_BYTES`.
     handshake: AtomicUsize,
+    /// How many more bytes the connection may read in its current turn. Unlimited before its first one.
+    turn_bytes_left: AtomicUsize,
     /// Time of the last incoming data, in nanoseconds of the server's clock.
     last_read_ns: AtomicU64,
     /// The client has closed or reset the connection.
@@ -295,6 +301,7 @@ impl Connection {
             opened: clock.now(),
             exceeded: None,
             handshake: AtomicUsize::new(0),
+            turn_bytes_left: AtomicUsize::new(usize::MAX),
             address: peer.to_string().into(),
             last_read_ns: AtomicU64::new(clock.now().0),
             is_closed_by_client: AtomicBool::new(false),
@@ -318,6 +325,11 @@ impl Connection {
             "too many {counted}: the limit is {limit} (determined by --connections-max or the server's open file limit)"
         );
         Some(ApiError::new(ErrorReason::Overloaded, text).with("limit", limit))
+    }
+
+    /// Call this before each poll of the future that serves this connection.
+    pub(in crate::grpc) fn start_turn(&self) {
+        self.turn_bytes_left.store(TURN_BYTES, Ordering::Relaxed);
     }
 
     /// Makes the server close this connection gracefully, with GOAWAY on HTTP/2.
@@ -479,12 +491,20 @@ impl AsyncRead for TrackedIo {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let connection = &this.connection;
+        let bytes_left = connection.turn_bytes_left.load(Ordering::Relaxed);
+        if bytes_left == 0 {
+            yield_turn(context);
+            return Poll::Pending;
+        }
+
         let filled = buffer.filled().len();
         let room = buffer.remaining();
 
         match Pin::new(&mut this.inner).poll_read(context, buffer) {
             Poll::Ready(Ok(())) => {
                 let received = buffer.filled().len() - filled;
+                let bytes_left = bytes_left.saturating_sub(received);
+                connection.turn_bytes_left.store(bytes_left, Ordering::Relaxed);
                 if received > 0 {
                     if connection.handshake.load(Ordering::Relaxed) < HANDSHAKE_BYTES {
                         connection.handshake.fetch_add(received, Ordering::Relaxed);
