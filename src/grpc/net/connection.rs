@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use ticketlock_core::command::LockRequest;
 use ticketlock_core::types::{DetachCause, SameOwner, Time};
+use ticketlock_proto::task_group::yield_turn;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::byte_count::ByteCount;
+use super::stream_quota::{AddressQuotas, StreamQuotas};
 use crate::service::Clock;
 use crate::status::{ApiError, ErrorReason};
 use crate::sync::{DashMap, Mutex, Notify};
@@ -33,6 +35,9 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bound: over-limit connections that are kept open briefly, only to send their clients an error.
 const REFUSED_MAX: usize = 32;
+/// The bytes that a connection reads before other connections get their turn. The HTTP/2 library would otherwise start
+/// all the thousands of calls that have arrived, which delays other clients' renewals.
+const TURN_BYTES: usize = 16 * 1024;
 
 /// The open connections of a server.
 pub struct Connections {
@@ -61,6 +66,7 @@ struct ClientUsage {
     tickets_by_identity: Mutex<HashMap<String, Arc<()>>>,
     unread_responses: Arc<AtomicUsize>,
     incomplete_requests: Arc<AtomicUsize>,
+    stream_quotas: AddressQuotas,
 }
 
 impl ClientUsage {
@@ -100,11 +106,14 @@ pub struct Connection {
     usage: Arc<ClientUsage>,
     unread_responses: ByteCount,
     incomplete_requests: ByteCount,
+    stream_quotas: StreamQuotas,
     opened: Time,
     /// Set if this connection is over a limit, and only stays open to send its client the error.
     exceeded: Option<ExceededLimit>,
     /// The number of bytes received. Counting stops once it reaches `HANDSHAKE_BYTES`.
     handshake: AtomicUsize,
+    /// How many more bytes the connection may read in its current turn. Unlimited before its first one.
+    turn_bytes_left: AtomicUsize,
     /// Time of the last incoming data, in nanoseconds of the server's clock.
     last_read_ns: AtomicU64,
     /// The client has closed or reset the connection.
@@ -121,6 +130,7 @@ pub struct Connection {
     /// The number of long-lived streams.
     stream_count: AtomicU32,
     session_count: AtomicU32,
+    watch_count: AtomicU32,
     /// The number of `Lock` streams that wait in a queue.
     waiter_count: AtomicU32,
     /// The number of `Lock` streams that hold a lock.
@@ -286,10 +296,12 @@ impl Connection {
             is_local: peer.ip().is_none_or(|address| address.is_loopback()),
             unread_responses: ByteCount::new(Arc::clone(&usage.unread_responses)),
             incomplete_requests: ByteCount::new(Arc::clone(&usage.incomplete_requests)),
+            stream_quotas: StreamQuotas::new(&usage.stream_quotas),
             usage,
             opened: clock.now(),
             exceeded: None,
             handshake: AtomicUsize::new(0),
+            turn_bytes_left: AtomicUsize::new(usize::MAX),
             address: peer.to_string().into(),
             last_read_ns: AtomicU64::new(clock.now().0),
             is_closed_by_client: AtomicBool::new(false),
@@ -300,6 +312,7 @@ impl Connection {
             clock,
             stream_count: AtomicU32::new(0),
             session_count: AtomicU32::new(0),
+            watch_count: AtomicU32::new(0),
             waiter_count: AtomicU32::new(0),
             holder_count: AtomicU32::new(0),
         }
@@ -312,6 +325,11 @@ impl Connection {
             "too many {counted}: the limit is {limit} (determined by --connections-max or the server's open file limit)"
         );
         Some(ApiError::new(ErrorReason::Overloaded, text).with("limit", limit))
+    }
+
+    /// Call this before each poll of the future that serves this connection.
+    pub(in crate::grpc) fn start_turn(&self) {
+        self.turn_bytes_left.store(TURN_BYTES, Ordering::Relaxed);
     }
 
     /// Makes the server close this connection gracefully, with GOAWAY on HTTP/2.
@@ -394,6 +412,10 @@ impl Connection {
         &self.incomplete_requests
     }
 
+    pub(super) fn stream_quotas(&self) -> &StreamQuotas {
+        &self.stream_quotas
+    }
+
     /// The number of long-lived streams.
     #[must_use]
     pub fn stream_count(&self) -> &AtomicU32 {
@@ -404,6 +426,12 @@ impl Connection {
     #[must_use]
     pub fn session_count(&self) -> &AtomicU32 {
         &self.session_count
+    }
+
+    /// The number of `WatchLocks` and health `Watch` streams.
+    #[must_use]
+    pub fn watch_count(&self) -> &AtomicU32 {
+        &self.watch_count
     }
 
     /// The number of `Lock` streams that wait in a queue.
@@ -463,12 +491,20 @@ impl AsyncRead for TrackedIo {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let connection = &this.connection;
+        let bytes_left = connection.turn_bytes_left.load(Ordering::Relaxed);
+        if bytes_left == 0 {
+            yield_turn(context);
+            return Poll::Pending;
+        }
+
         let filled = buffer.filled().len();
         let room = buffer.remaining();
 
         match Pin::new(&mut this.inner).poll_read(context, buffer) {
             Poll::Ready(Ok(())) => {
                 let received = buffer.filled().len() - filled;
+                let bytes_left = bytes_left.saturating_sub(received);
+                connection.turn_bytes_left.store(bytes_left, Ordering::Relaxed);
                 if received > 0 {
                     if connection.handshake.load(Ordering::Relaxed) < HANDSHAKE_BYTES {
                         connection.handshake.fetch_add(received, Ordering::Relaxed);
