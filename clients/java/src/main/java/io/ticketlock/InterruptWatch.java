@@ -65,7 +65,7 @@ final class InterruptWatch extends AbstractSelector {
    */
   void awaitInterrupts() {
     long start = System.nanoTime();
-    for (Thread other : platformThreads()) {
+    for (Thread other : ActiveThreads.find()) {
       while (other != thread && isInterrupting(other)) {
         if (System.nanoTime() - start > AWAIT_NANOS_MAX) {
           return;
@@ -75,22 +75,7 @@ final class InterruptWatch extends AbstractSelector {
     }
   }
 
-  private Thread[] platformThreads() {
-    ThreadGroup root = thread.getThreadGroup();
-    while (root.getParent() != null) {
-      root = root.getParent();
-    }
-    // The margin is for threads that start in the meantime.
-    Thread[] threads = new Thread[2 * root.activeCount()];
-    return Arrays.copyOf(threads, root.enumerate(threads));
-  }
-
   private static boolean isInterrupting(Thread other) {
-    // Most threads are waiting, and reading a state is much cheaper than reading a stack.
-    Thread.State state = other.getState();
-    if (state != Thread.State.RUNNABLE && state != Thread.State.BLOCKED) {
-      return false;
-    }
     return Arrays.stream(other.getStackTrace())
         .filter(frame -> frame.getMethodName().equals("interrupt"))
         .anyMatch(frame -> frame.getClassName().startsWith("java.lang."));
