@@ -16,13 +16,21 @@ class CancelledError(Exception):
 
 
 class Lock:
+    """The lock's key is `key_prefix + path`. Locks with different prefixes do not exclude each other."""
+
     _shared = False
     _capacity: int | None = None
 
     def __init__(
-        self, client: ticketlock.Client, path: str, identifier: str | None = None
+        self,
+        client: ticketlock.Client,
+        path: str,
+        identifier: str | None = None,
+        *,
+        key_prefix: str = "",
     ) -> None:
         self.client, self.path, self.identifier = client, path, identifier
+        self.key = key_prefix + path
         self._cancel = threading.Event()
         # Threads that share a `ReadLock` or `Semaphore` each add a lock.
         self._locks: list[ticketlock.Lock] = []
@@ -34,7 +42,7 @@ class Lock:
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         try:
             lock = self.client.lock(
-                self.path,
+                self.key,
                 wait_timeout=timeout if blocking else 0,
                 shared=self._shared,
                 capacity=self._capacity,
@@ -59,7 +67,7 @@ class Lock:
         event.set()
 
     def contenders(self) -> list[str]:
-        info = self.client.get(self.path)
+        info = self.client.get(self.key)
         return [
             it.metadata.get("identifier", it.owner)
             for it in info.holders + info.waiters
@@ -87,12 +95,14 @@ class Semaphore(Lock):
         path: str,
         identifier: str | None = None,
         max_leases: int = 1,
+        *,
+        key_prefix: str = "",
     ) -> None:
-        super().__init__(client, path, identifier)
+        super().__init__(client, path, identifier, key_prefix=key_prefix)
         self._capacity = max_leases
 
     def lease_holders(self) -> list[str]:
         return [
             it.metadata.get("identifier", it.owner)
-            for it in self.client.get(self.path).holders
+            for it in self.client.get(self.key).holders
         ]

@@ -17,7 +17,10 @@ class LockNotOwnedError(LockError):
 
 
 class Lock:
-    """With a `timeout`, the lock ends unless it is extended. Without one, it lasts as long as the process. Nothing needs `sleep`."""
+    """With a `timeout`, the lock ends unless it is extended. Without one, it lasts as long as the process. Nothing needs `sleep`.
+
+    The lock's key is `key_prefix + name`. Locks with different prefixes do not exclude each other.
+    """
 
     def __init__(
         self,
@@ -28,8 +31,11 @@ class Lock:
         blocking: bool = True,
         blocking_timeout: float | None = None,
         thread_local: bool = True,
+        *,
+        key_prefix: str = "",
     ) -> None:
         self.client, self.name, self.timeout = client, name, timeout
+        self.key = key_prefix + name
         self.blocking, self.blocking_timeout = blocking, blocking_timeout
         self._local = threading.local() if thread_local else SimpleNamespace()
 
@@ -44,7 +50,7 @@ class Lock:
             wait = 0
         try:
             self._local.lock = self.client.lock(
-                self.name,
+                self.key,
                 wait_timeout=wait,
                 ttl=self.timeout or 30,
                 auto_renew=not self.timeout,
@@ -76,7 +82,7 @@ class Lock:
         return self.extend(self.timeout or 0, replace_ttl=True)
 
     def locked(self) -> bool:
-        return bool(self.client.get(self.name).holders)
+        return bool(self.client.get(self.key).holders)
 
     def owned(self) -> bool:
         return hasattr(self._local, "lock") and self._acquired().is_held

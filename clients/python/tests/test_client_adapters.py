@@ -56,6 +56,18 @@ class AdapterTest(unittest.TestCase):
         self.assertRaises(redis_lock.LockNotOwnedError, short.extend, 10)
         self.assertRaises(redis_lock.LockNotOwnedError, short.release)
 
+    def test_a_prefix_is_part_of_the_key(self) -> None:
+        with redis_lock.Lock(self.client, "k", key_prefix="jobs/") as lock:
+            self.assertTrue(lock.locked())
+            self.assertIsNone(self.client.try_lock("jobs/k"))
+            self.assertFalse(redis_lock.Lock(self.client, "k").locked())
+
+        semaphore = kazoo_locks.Semaphore(self.client, "/s", "a", key_prefix="jobs")
+        with semaphore:
+            self.assertEqual(semaphore.contenders(), ["a"])
+            self.assertEqual(semaphore.lease_holders(), ["a"])
+            self.assertTrue(self.client.get("jobs/s").holders)
+
     def test_a_kazoo_lock_is_cancelled(self) -> None:
         first, second = (kazoo_locks.Lock(self.client, "/k", name) for name in "ab")
         with first:
