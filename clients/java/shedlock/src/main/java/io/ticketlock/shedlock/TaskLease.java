@@ -43,9 +43,9 @@ final class TaskLease {
   }
 
   final String key;
+  final TaskLog log;
   private final Client client;
   private final Duration ttlMax;
-  private final TaskLog log;
 
   /** Completed when the thread ends, with true if the server did not have the lock any more. */
   private final CompletableFuture<Boolean> wasLost = new CompletableFuture<>();
@@ -84,6 +84,11 @@ final class TaskLease {
         log.warn("was skipped: " + error.getMessage());
         return false;
       } catch (TicketlockException error) {
+        if (error.reason().equals("PERMISSION_DENIED")) {
+          log.warn(
+              "is not allowed to acquire its lock; if your access token is limited to a prefix,"
+                  + " set the provider's key prefix (ticketlock.key-prefix in Spring Boot)");
+        }
         ttl = shorterOrThrow(ttl, error);
       }
     }

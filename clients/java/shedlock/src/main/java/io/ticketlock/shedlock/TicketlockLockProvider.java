@@ -13,7 +13,7 @@ import net.javacrumbs.shedlock.core.SimpleLock;
 
 /**
  * A ShedLock {@code LockProvider} backed by Ticketlock. Register an instance as your {@code
- * LockProvider} bean. Each task's name is used as its lock key.
+ * LockProvider} bean. A task's lock key is its name, after an optional prefix.
  *
  * <p>A task keeps its lock until it finishes or {@code lockAtMostFor} elapses. An outage, a process
  * pause or closing the client does not release the lock. After a crash, no other node can run the
@@ -31,14 +31,25 @@ import net.javacrumbs.shedlock.core.SimpleLock;
  */
 public final class TicketlockLockProvider implements ExtensibleLockProvider {
   private final Client client;
+  private final String keyPrefix;
   private final Duration ttlMax;
+  private final RunningTasks running = new RunningTasks();
 
   /**
    * Creates a provider that uses the given client, which your application remains responsible for
-   * closing. A task that finishes after the client is closed cannot release its lock.
+   * closing. A task that finishes after the client is closed cannot release its lock, so call
+   * {@link #shutdown} first.
    */
   public TicketlockLockProvider(Client client) {
-    this(client, ChronoUnit.FOREVER.getDuration());
+    this(client, "");
+  }
+
+  /**
+   * Creates a provider that puts {@code keyPrefix}, such as {@code jobs/}, before each task's name.
+   * Providers with different prefixes do not exclude each other.
+   */
+  public TicketlockLockProvider(Client client, String keyPrefix) {
+    this(client, keyPrefix, ChronoUnit.FOREVER.getDuration());
   }
 
   /**
@@ -51,7 +62,16 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
    * with a {@code ttl} of 30 s.
    */
   public TicketlockLockProvider(Client client, Duration ttl) {
+    this(client, "", ttl);
+  }
+
+  /**
+   * Creates a provider with both a {@linkplain #TicketlockLockProvider(Client, String) key prefix}
+   * and a {@linkplain #TicketlockLockProvider(Client, Duration) renewed lease}.
+   */
+  public TicketlockLockProvider(Client client, String keyPrefix, Duration ttl) {
     this.client = Objects.requireNonNull(client, "client: expected a value, got null");
+    this.keyPrefix = Objects.requireNonNull(keyPrefix, "keyPrefix: expected a value, got null");
     ttlMax = Objects.requireNonNull(ttl, "ttl: expected a value, got null");
     if (ttl.compareTo(TaskLease.TTL_MIN) < 0) {
       throw new IllegalArgumentException("ttl: expected at least 1 s, got " + ttl);
@@ -60,12 +80,37 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
 
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
-    TaskLease lease = new TaskLease(client, configuration.getName(), ttlMax);
+    TaskLease lease = new TaskLease(client, keyPrefix + configuration.getName(), ttlMax);
+    if (!running.add(lease)) {
+      return Optional.empty();
+    }
+
+    boolean isAcquired = false;
     try {
-      return lease.acquire(configuration) ? Optional.of(new TaskLock(lease)) : Optional.empty();
+      isAcquired = lease.acquire(configuration);
     } catch (InterruptedException error) {
       Thread.currentThread().interrupt();
-      return Optional.empty();
+    } finally {
+      if (!isAcquired) {
+        running.remove(lease);
+      }
+    }
+    return isAcquired ? Optional.of(new TaskLock(lease)) : Optional.empty();
+  }
+
+  /**
+   * Skips all tasks from now on, and waits for the running ones to finish and release their locks.
+   * Call it when your application shuts down, before it closes the client.
+   *
+   * <p>The wait ends at the timeout, or if the calling thread is interrupted. A task that is still
+   * running then is logged and keeps its lock.
+   */
+  public void shutdown(Duration timeout) {
+    Objects.requireNonNull(timeout, "timeout: expected a value, got null");
+    for (TaskLease lease : running.closeAndAwait(timeout)) {
+      lease.log.warn(
+          "is still running at shutdown; if the process exits first, its lock stays held until the"
+              + " lease expires");
     }
   }
 
@@ -74,7 +119,7 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
    * AbstractSimpleLock}, one that fails does not, because ShedLock still unlocks this object after
    * the task, and an error there would hide that of the task.
    */
-  private static final class TaskLock implements SimpleLock {
+  private final class TaskLock implements SimpleLock {
     private final TaskLease lease;
     private final AtomicBoolean isUsed = new AtomicBoolean();
 
@@ -86,6 +131,7 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
     public void unlock() {
       use();
       lease.endTask();
+      running.remove(lease);
     }
 
     @Override

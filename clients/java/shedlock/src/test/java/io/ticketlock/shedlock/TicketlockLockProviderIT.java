@@ -246,6 +246,31 @@ class TicketlockLockProviderIT {
     timers.shutdownNow();
   }
 
+  @Test
+  void thePrefixIsPartOfTheKey() throws InterruptedException {
+    LockConfiguration task = task("prefixed", HOUR, Duration.ZERO);
+    SimpleLock lock = new TicketlockLockProvider(client, "jobs/").lock(task).orElseThrow();
+    assertNull(other.tryLock("jobs/prefixed"));
+    assertNotNull(other.tryLock("prefixed"));
+    lock.extend(HOUR, Duration.ZERO).orElseThrow().unlock();
+    assertNotNull(other.tryLock("jobs/prefixed"));
+  }
+
+  @Test
+  void aShutdownSkipsNewTasksAndWaitsForRunningOnes() throws InterruptedException {
+    SimpleLock running = provider.lock(task("running", HOUR, Duration.ZERO)).orElseThrow();
+    assertTrue(provider.lock(task("running", HOUR, Duration.ZERO)).isEmpty());
+    assertThrows(TicketlockException.class, () -> provider.lock(task("\0", HOUR, Duration.ZERO)));
+
+    provider.shutdown(Duration.ofMillis(10));
+    assertNull(other.tryLock("running"));
+    assertTrue(provider.lock(task("late", HOUR, Duration.ZERO)).isEmpty());
+
+    Thread.startVirtualThread(running::unlock);
+    provider.shutdown(HOUR);
+    assertNotNull(other.tryLock("running"));
+  }
+
   private void run(String name, Duration atMost, Duration atLeast, LockingTaskExecutor.Task work)
       throws Throwable {
     LockingTaskExecutor.TaskWithResult<Void> call =
