@@ -38,7 +38,7 @@ cp -r clients/python "$work/python"
 
 mvn --batch-mode --quiet --file clients/java/modules.xml -Dticketlock.output="$work/java" -Dmaven.test.skip \
   package source:jar-no-fork javadoc:jar
-for module in . shedlock; do
+for module in . shedlock spring-boot; do
   jar=$(basename "$work/java/$module"/ticketlock-*-sources.jar -sources.jar)
   cp "$work/java/$module/$jar"{,-sources,-javadoc}.jar "$output"
   cp "clients/java/$module/pom.xml" "$output/$jar.pom"

@@ -26,6 +26,7 @@ PLACES = {
     "clients/typescript/package*.json": r'"name": "ticketlock",\s*"version": "{}"',
     "clients/typescript/src/settings.ts": USER_AGENT,
     "docs/**/*.md": r"^ticketlock {}$| {} store=|\bticketlock[a-z_-]*[-_:]{}\b",
+    "docs/guides/spring-boot.md": MAVEN,
     "docs/openapi.json": r'"version": "{}"',
     "packaging/helm/ticketlock/Chart.yaml": r'^version: {}$|^appVersion: "{}"',
     "pipelines/github/generated/*.js": USER_AGENT,

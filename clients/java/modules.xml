@@ -2,7 +2,7 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
     xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
   <modelVersion>4.0.0</modelVersion>
-  <!-- Builds both artifacts in one run. pom.xml cannot list modules, because it describes a jar. -->
+  <!-- Builds all artifacts in one run. pom.xml cannot list modules, because it describes a jar. -->
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-modules</artifactId>
   <version>0.13.0</version>
@@ -11,6 +11,7 @@
   <modules>
     <module>pom.xml</module>
     <module>shedlock</module>
+    <module>spring-boot</module>
   </modules>
 
   <properties>
@@ -23,6 +24,7 @@
       <id>examples</id>
       <modules>
         <module>examples</module>
+        <module>spring-example</module>
       </modules>
     </profile>
   </profiles>

@@ -15,9 +15,17 @@ from support.commands import run
 from support.paths import ROOT, TARGET
 
 README = "clients/java/README.md"
+SPRING_GUIDE = "docs/guides/spring-boot.md"
 CHECKS = TARGET / "clients/java-checks"
 OLDEST_GRPC = "1.76.0"
-NEWEST = {"grpc": "1.85.1", "protobuf": "4.36.2", "shedlock": "7.10.1"}
+OLDEST_PROTOBUF = "3.25.8"
+OLDEST_SPRING_BOOT = "4.0.4"
+NEWEST = {
+    "grpc": "1.85.1",
+    "protobuf": "4.37.1",
+    "shedlock": "7.10.1",
+    "spring-boot": "4.2.0",
+}
 # The artifacts that the README installs must not end up in the repository of the user.
 MAVEN_OPTS = (
     f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dmaven.repo.local={CHECKS}/repository"
@@ -49,19 +57,68 @@ try (var lock = client.lock("staging", options)) {
 SPRING_APPLICATION = """import io.ticketlock.Client;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 public class Application {
-    @net.javacrumbs.shedlock.spring.annotation.SchedulerLock(name = "jobs/report")
+    @net.javacrumbs.shedlock.spring.annotation.SchedulerLock(name = "report")
     public void report(Runnable work) {
         work.run();
     }
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws InterruptedException {
         var context = new AnnotationConfigApplicationContext(Locks.class, Application.class);
         try (var other = new Client()) {
-            context.getBean(Application.class).report(() -> {
-                context.close();
+            var main = Thread.currentThread();
+            var started = new java.util.concurrent.CountDownLatch(1);
+            Thread.startVirtualThread(() -> context.getBean(Application.class).report(() -> {
+                started.countDown();
+                while (main.getState() != Thread.State.TIMED_WAITING) Thread.yield();
                 System.out.print("holders: " + other.get("jobs/report").getHoldersCount());
-            });
+            }));
+            started.await();
+            context.close();
             System.out.println(", then " + other.get("jobs/report").getHoldersCount());
+        }
+    }
+}"""
+
+BOOT_APPLICATION = """package example;
+import org.springframework.boot.SpringApplication;
+@org.springframework.boot.autoconfigure.SpringBootApplication
+public class Application {
+    public static void main(String[] arguments) throws InterruptedException {
+        try (var context = SpringApplication.run(Application.class)) {
+            System.out.println("token " + context.getBean(Shipping.class).ship(7));
+        }
+    }
+}"""
+MIGRATING_APPLICATION = """package example;
+import java.time.*;
+import net.javacrumbs.shedlock.core.*;
+import net.javacrumbs.shedlock.provider.inmemory.InMemoryLockProvider;
+import net.javacrumbs.shedlock.spring.annotation.*;
+import org.springframework.boot.SpringApplication;
+@org.springframework.boot.autoconfigure.SpringBootApplication
+@EnableSchedulerLock(defaultLockAtMostFor = "10m")
+public class Application {
+    @org.springframework.context.annotation.Bean
+    LockProvider lockProvider() {
+        return new InMemoryLockProvider();
+    }
+
+    @SchedulerLock(name = "report")
+    public void report(Runnable work) {
+        work.run();
+    }
+
+    public static void main(String[] arguments) throws InterruptedException {
+        try (var context = SpringApplication.run(Application.class); var other = new io.ticketlock.Client()) {
+            var old = context.getBean("lockProvider", LockProvider.class);
+            var task = new LockConfiguration(Instant.now(), "report", Duration.ofHours(1), Duration.ZERO);
+            Runnable work = () -> System.out.println(
+                "ran: " + old.lock(task).isEmpty() + " " + other.get("jobs/report").getHoldersCount());
+            try (var lock = other.lock("jobs/report")) {
+                context.getBean(Application.class).report(work);
+            }
+            context.getBean(Application.class).report(work);
+            context.getBean(Application.class).report(work);
         }
     }
 }"""
@@ -72,10 +129,8 @@ def dependency(name: str, version: str, rest: str = "") -> str:
     return f"<dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>{rest}</dependency>"
 
 
-def grpc_bom(version: str) -> str:
-    return dependency(
-        "io.grpc:grpc-bom", version, "<type>pom</type><scope>import</scope>"
-    )
+def bom(name: str, version: str) -> str:
+    return dependency(name, version, "<type>pom</type><scope>import</scope>")
 
 
 def shell(script: str, folder: pathlib.Path) -> None:
@@ -84,7 +139,7 @@ def shell(script: str, folder: pathlib.Path) -> None:
 
 
 def setUpModule() -> None:
-    """Runs the README's commands in a copy of the repository."""
+    """Runs the commands of the README and the Spring Boot guide in a copy of the repository."""
     shutil.rmtree(CHECKS / "repository/io/ticketlock", ignore_errors=True)
     with tempfile.TemporaryDirectory() as copy:
         for part in ("clients/java", "proto/ticketlock"):
@@ -93,7 +148,8 @@ def setUpModule() -> None:
                 pathlib.Path(copy, part),
                 ignore=shutil.ignore_patterns("target"),
             )
-        shell("".join(blocks(README, "sh")), pathlib.Path(copy))
+        commands = blocks(README, "sh") + blocks(SPRING_GUIDE, "sh")
+        shell("".join(commands), pathlib.Path(copy))
 
 
 class NewProjectTest(ManualTest):
@@ -116,9 +172,11 @@ class NewProjectTest(ManualTest):
         self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
     def test_the_first_program_works_with_the_oldest_grpc(self) -> None:
+        managed = bom("io.grpc:grpc-bom", OLDEST_GRPC)
+        managed += dependency("com.google.protobuf:protobuf-java", OLDEST_PROTOBUF)
         path = self.build(
             blocks(README, "xml")[:1],
-            grpc_bom(OLDEST_GRPC),
+            managed,
             Example=blocks(README, "java")[0],
         )
         self.assertIn(f"grpc-netty-shaded-{OLDEST_GRPC}.jar", path)
@@ -149,10 +207,48 @@ class NewProjectTest(ManualTest):
             "holders: 1, then 0", self.output_of(f"java -cp {path} Application")
         )
 
+    def run_spring_boot(self, version: str, more: list[str], **sources: str) -> str:
+        boot = "org.springframework.boot:spring-boot"
+        path = self.build(
+            [
+                *blocks(SPRING_GUIDE, "xml"),
+                dependency(f"{boot}-starter", version),
+                *more,
+            ],
+            bom(f"{boot}-dependencies", version),
+            **sources,
+        )
+        return self.output_of(f"java -cp {path} example.Application")
+
+    def test_the_starter_works_with_the_oldest_spring_boot_and_nothing_else(
+        self,
+    ) -> None:
+        output = self.run_spring_boot(
+            OLDEST_SPRING_BOOT,
+            [],
+            Application=BOOT_APPLICATION,
+            Shipping="package example;" + blocks(SPRING_GUIDE, "java")[0],
+        )
+        self.assertRegex(output, r"(?m)^token \d+$")
+
+    def test_a_migrating_task_holds_both_locks(self) -> None:
+        output = self.run_spring_boot(
+            NEWEST["spring-boot"],
+            [
+                dependency(
+                    f"net.javacrumbs.shedlock:shedlock-{name}", NEWEST["shedlock"]
+                )
+                for name in ("spring", "provider-inmemory")
+            ],
+            Application=MIGRATING_APPLICATION,
+            BothLocks="package example;" + blocks(SPRING_GUIDE, "java")[1],
+        )
+        self.assertEqual(re.findall("ran: .*", output), ["ran: true 1"] * 2)
+
     def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(
         self,
     ) -> None:
-        managed = grpc_bom(NEWEST["grpc"])
+        managed = bom("io.grpc:grpc-bom", NEWEST["grpc"])
         managed += dependency("com.google.protobuf:protobuf-java", NEWEST["protobuf"])
         dependencies = [
             *blocks(README, "xml"),

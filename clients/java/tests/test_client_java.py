@@ -54,7 +54,7 @@ class FlagsTest(unittest.TestCase):
         self.assertNotRegex(done.stderr, "Unsafe|native.access")
 
 
-class JavaTest(unittest.TestCase):
+class JUnitTest(unittest.TestCase):
     def check(self, module: pathlib.Path, *options: str, **variables: str) -> None:
         command = [
             "java",
@@ -86,6 +86,8 @@ class JavaTest(unittest.TestCase):
         )
         self.assertTrue(0 < found == passed)
 
+
+class JavaTest(JUnitTest):
     def test_the_client(self) -> None:
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         # Loopback addresses of its own, so that nobody else takes their ports.

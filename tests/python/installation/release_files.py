@@ -129,6 +129,7 @@ class ReleaseFilesTest(unittest.TestCase):
         for jar, main_class in [
             ("ticketlock-[0-9]*", "io/ticketlock/Client"),
             ("ticketlock-shedlock-*", "io/ticketlock/shedlock/TicketlockLockProvider"),
+            ("ticketlock-spring-*", "io/ticketlock/spring/TicketlockAutoConfiguration"),
         ]:
             for kind, ending in ("sources", "java"), ("javadoc", "html"):
                 names = "\n".join(contents(only_file(f"{jar}-{kind}.jar")))
