@@ -91,8 +91,8 @@ public class Application {
 }"""
 MIGRATING_APPLICATION = """package example;
 import java.time.*;
+import java.util.Optional;
 import net.javacrumbs.shedlock.core.*;
-import net.javacrumbs.shedlock.provider.inmemory.InMemoryLockProvider;
 import net.javacrumbs.shedlock.spring.annotation.*;
 import org.springframework.boot.SpringApplication;
 @org.springframework.boot.autoconfigure.SpringBootApplication
@@ -100,7 +100,8 @@ import org.springframework.boot.SpringApplication;
 public class Application {
     @org.springframework.context.annotation.Bean
     LockProvider lockProvider() {
-        return new InMemoryLockProvider();
+        var permit = new java.util.concurrent.Semaphore(1);
+        return task -> permit.tryAcquire() ? Optional.of(permit::release) : Optional.empty();
     }
 
     @SchedulerLock(name = "report")
@@ -234,12 +235,7 @@ class NewProjectTest(ManualTest):
     def test_a_migrating_task_holds_both_locks(self) -> None:
         output = self.run_spring_boot(
             NEWEST["spring-boot"],
-            [
-                dependency(
-                    f"net.javacrumbs.shedlock:shedlock-{name}", NEWEST["shedlock"]
-                )
-                for name in ("spring", "provider-inmemory")
-            ],
+            [dependency("net.javacrumbs.shedlock:shedlock-spring", NEWEST["shedlock"])],
             Application=MIGRATING_APPLICATION,
             BothLocks="package example;" + blocks(SPRING_GUIDE, "java")[1],
         )

@@ -23,6 +23,7 @@ import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.scheduling.TaskScheduler;
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.scheduling.annotation.Scheduled;
 
@@ -35,6 +36,11 @@ class ShutdownIT {
   @EnableScheduling
   static class Schedule {
     final CompletableFuture<Runnable> work = new CompletableFuture<>();
+
+    /**
+     * Creates the scheduler before the client, so that Spring would destroy it after the client.
+     */
+    Schedule(TaskScheduler scheduler) {}
 
     @Scheduled(initialDelay = 0)
     void run() {
