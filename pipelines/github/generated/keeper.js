@@ -8,7 +8,7 @@ import { createInterface } from "node:readline";
 
 // ../../clients/typescript/src/client.ts
 import { hostname } from "node:os";
-import { inspect as inspect6 } from "node:util";
+import { inspect as inspect5 } from "node:util";
 
 // ../../clients/typescript/src/wire.ts
 var Reader = class {
@@ -248,7 +248,7 @@ var duration = converted(
 );
 var timestamp = duration;
 var entries = repeated(message({ key: [1, text], value: [2, text] }));
-var mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS", "EXCLUSIVE_JOB");
+var mode = enumeration("EXCLUSIVE", "SHARED", "PERMITS");
 var lostReason = enumeration(
   "EXPIRED",
   "DISCONNECTED",
@@ -513,8 +513,11 @@ var STATUS = message({
 });
 var ERROR_INFO = message({ metadata: [3, entries] });
 var RETRY_INFO = message({ retryDelay: [1, duration] });
-function isJob({ mode: mode2, recordRun }) {
-  return mode2 === "EXCLUSIVE_JOB" || Boolean(recordRun);
+function dependsOnRuns({ once: once4, sequence }) {
+  return once4 !== void 0 || sequence !== void 0;
+}
+function isJob(request3) {
+  return dependsOnRuns(request3) || Boolean(request3.recordRun);
 }
 function toRecord(map = []) {
   return Object.fromEntries(
@@ -2099,9 +2102,11 @@ var Servers = class {
   /** Returns the headers for a call. Throws `Unavailable` if `tokenFunction` has not supplied any token yet. */
   async callHeaders() {
     const token = await this.identity.token.current();
-    const headers = this.identity.metadata.toHttp2Headers();
+    const headers = Object.fromEntries(
+      this.identity.headers
+    );
     if (token.value) {
-      headers.authorization ??= `Bearer ${token.value}`;
+      headers.authorization = `Bearer ${token.value}`;
     }
     return { headers, tokenProblem: token.problem };
   }
@@ -2179,7 +2184,7 @@ var Servers = class {
   }
   /** Returns true if the client uses TLS, but would send the application's custom headers to `url` in plaintext. */
   exposesHeaders(url) {
-    return this.identity.hasOwnHeaders && this.endpoints.some(isEncrypted) && !protectsToken(parseEndpoint(url));
+    return this.identity.headers.size > 0 && this.endpoints.some(isEncrypted) && !protectsToken(parseEndpoint(url));
   }
   /** Checks whether the server at `endpoint` is active, at most once per `PROBE_MS`. */
   async probe(endpoint) {
@@ -2509,7 +2514,7 @@ function keepAliveForListeners(signal) {
 // ../../clients/typescript/src/lock.ts
 import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { setImmediate as setImmediate3 } from "node:timers";
+import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
 import { inspect as inspect3, isDeepStrictEqual } from "node:util";
 
 // ../../clients/typescript/src/margin.ts
@@ -2817,7 +2822,7 @@ var JOB_BYTES = 20;
 var ENTRY_BYTES = 12;
 var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
 var POSITIVE_TEXT = /^\s*(1|on|t|true|y|yes)\s*$/i;
-var TEMPLATE = /^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])/;
+var TEMPLATE = /\$\(date|\$\{.*\}|\{\{.*\}\}|%Y|%F(?![0-9A-Fa-f])|^\{[A-Za-z_]\w*\}$/;
 function toRequest(key, options, now, waitMode) {
   if (options instanceof AbortSignal) {
     throw new TypeError(
@@ -2869,9 +2874,7 @@ function toRequest(key, options, now, waitMode) {
   const metadata = toEntries(options.metadata);
   const queueUpdates = Boolean(onQueued || onWaitDetails);
   let mode2;
-  if (condition) {
-    mode2 = "EXCLUSIVE_JOB";
-  } else if (hasPermits) {
+  if (hasPermits) {
     mode2 = "PERMITS";
   } else if (isShared) {
     mode2 = "SHARED";
@@ -2934,14 +2937,14 @@ function entriesBytes(entries2) {
 }
 function toOutcome(options, isJob2 = false) {
   const isDefault = !isJob2 && options === true;
-  const checked2 = toObject("options", isDefault ? void 0 : options);
-  if (isError(checked2)) {
+  const checked = toObject("options", isDefault ? void 0 : options);
+  if (isError(checked)) {
     throw new TypeError(
       "options: expected an object, got an error; pass { success: false }"
     );
   }
-  UNLOCK_OPTIONS.check(checked2);
-  const { success, note } = checked2;
+  UNLOCK_OPTIONS.check(checked);
+  const { success, note } = checked;
   const isSuccess = toSuccess(success, isJob2);
   let status;
   if (isSuccess !== void 0) {
@@ -3062,7 +3065,7 @@ function toOnce(value) {
   }
   if (TEMPLATE.test(value)) {
     throw new TypeError(
-      `once: the ID ${JSON.stringify(value)} is an unexpanded template, so the job would be skipped forever after its first success; pass the actual value, such as "2026-12-24", or percent-encode an ID that is meant literally`
+      `once: the ID ${JSON.stringify(value)} is an unexpanded template, so the job would be skipped forever after its first success; pass the actual value, such as "2026-12-24"`
     );
   }
   return value;
@@ -3173,6 +3176,13 @@ var Scope = class {
   }
 };
 var scopes = new AsyncLocalStorage();
+var blocks = new AsyncLocalStorage({ defaultValue: [] });
+function enterUsingBlock(lock) {
+  blocks.enterWith([...enclosingBlocks(), lock]);
+}
+function enclosingBlocks() {
+  return blocks.getStore().filter((lock) => lock.isInBlock);
+}
 function currentScope() {
   return scopes.getStore();
 }
@@ -3244,7 +3254,7 @@ function inScope(scope, work) {
   return scope === currentScope() ? work() : scopes.run(scope, work);
 }
 function outsideOfScopes(work) {
-  return inScope(void 0, work);
+  return blocks.run([], () => inScope(void 0, work));
 }
 function dropEndedScopes(scope) {
   while (scope.outer) {
@@ -3259,6 +3269,7 @@ function dropEndedScopes(scope) {
 
 // ../../clients/typescript/src/lock.ts
 var LEAVE_MS = 5e3;
+var UNLOCK_WAIT_MS = 250;
 var REQUEST_ID_BYTES = 16;
 var UNLOCK_REPORT = /* @__PURE__ */ Symbol("unlockReport");
 var Pending = class {
@@ -3303,7 +3314,9 @@ var Lock = class {
   guards;
   /** True while any callback, including that of `withLock`, runs under the lock. `close` does not release it then. */
   isUsed = false;
-  /** Set if the client was closed, but the lock stays held for its callbacks. */
+  /** True from the start of an `await using` block until its end. `close` treats the block like a `withLock` callback. */
+  hasOpenBlock = false;
+  /** Set if the client was closed, but the lock stays held for its callbacks or its block. */
   closeNotice;
   /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
   nearEnd;
@@ -3466,10 +3479,6 @@ var Lock = class {
     }
     this.checkHeld();
   }
-  /** Renews the lease now with the current TTL. Equivalent to `extend()`. */
-  renew() {
-    return this.extend();
-  }
   /**
    * Lets another process take over this lock without releasing it. Returns the fencing token, which that process passes to `Client.renew`
    * to keep the lock, or to `Client.unlockToken` to release it.
@@ -3492,9 +3501,23 @@ var Lock = class {
    *
    * It cannot tell whether the block threw, so it reports neither success nor failure. If you acquired the lock with `once`, `sequence` or
    * `recordRun`, end the block with `await lock.unlock({ success: true })` to record your job as done.
+   *
+   * `Client.close` waits for the block as it does for a `withLock` callback. An `AsyncDisposableStack` that has the lock also counts as a
+   * block.
    */
-  [Symbol.asyncDispose]() {
-    return this.finish(void 0).catch(ignoreUnavailable);
+  get [Symbol.asyncDispose]() {
+    if (this.state === "held") {
+      this.hasOpenBlock = true;
+      enterUsingBlock(this);
+    }
+    return () => {
+      this.hasOpenBlock = false;
+      return this.finish(void 0).catch(ignoreUnavailable);
+    };
+  }
+  /** @internal */
+  get isInBlock() {
+    return this.hasOpenBlock && this.state === "held";
   }
   /** @internal Omits the other fields, which would expose the access token and request IDs. */
   toJSON() {
@@ -3563,23 +3586,24 @@ var Lock = class {
       this.connection.wake();
     }
   }
-  /** @internal Like `leave`, except that a lock with callbacks stays held and only its signal is aborted. */
+  /** @internal Like `leave`, except that a lock with callbacks or a block stays held and only its signal is aborted. */
   onClientClosed() {
-    if (this.state === "held" && this.isUsed) {
+    if (this.state === "held" && (this.isUsed || this.hasOpenBlock)) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
-        `the client was closed while holding lock ${this.key}; the callback should return`
+        `the client was closed while holding lock ${this.key}; its callback or block should exit`
       );
       outsideOfScopes(() => this.controller?.abort(this.closeNotice));
     } else {
       this.leave();
     }
   }
-  /** @internal Stops renewing a lock whose callback is still running when `close` times out, and lets its lease expire. */
+  /** @internal Stops renewing a lock that is still in use when `close` times out, and lets its lease expire. */
   leaveToLease() {
     if (this.state === "held") {
       this.connection.session.forget(this.ticket);
       const text2 = `the client was closed while holding lock ${this.key}; the lock will be released when its lease expires`;
+      warnOfClose(`${text2}. Unlock it before you close the client`);
       this.end(new LockLost("CLOSED", text2));
     }
   }
@@ -3590,6 +3614,11 @@ var Lock = class {
       this.settleRelease(new Unavailable("UNAVAILABLE", text2));
       this.leaveInBackground();
     }
+  }
+  /** @internal Waits for `release`, an unlock of this lock, but fails it with `Unavailable` after `UNLOCK_WAIT_MS`. */
+  awaitBriefly(release2) {
+    const limit = setTimeout3(() => this.stopAwaitingRelease(), UNLOCK_WAIT_MS);
+    return release2.finally(() => clearTimeout3(limit));
   }
   /** @internal Gives up the lock if its lease has expired. After a stall, the expiry timer may not have fired yet. */
   checkLease() {
@@ -3618,7 +3647,7 @@ var Lock = class {
       throw this.closeLoss;
     }
   }
-  /** `withLock` callbacks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
+  /** `withLock` callbacks and blocks have no signal of their own, so `close` reports their lock as lost, although it stays held for them. */
   get closeLoss() {
     const isReported = this.state === "held" && !this.guards?.size;
     return isReported ? this.closeNotice : void 0;
@@ -3843,6 +3872,10 @@ function ignoreUnavailable(error) {
     throw error;
   }
 }
+function warnOfClose(text2) {
+  const fields = { name: "Warning", code: "TICKETLOCK_CLOSE" };
+  process.emit("warning", Object.assign(new Error(text2), fields));
+}
 function keptOptions(options) {
   const bind = (callback) => {
     if (!callback) {
@@ -3868,9 +3901,12 @@ function newRequestId() {
     randomPool = randomBytes(256 * REQUEST_ID_BYTES);
     randomUsed = 0;
   }
-  const start = randomUsed;
+  const id = randomPool.subarray(randomUsed, randomUsed + REQUEST_ID_BYTES);
   randomUsed += REQUEST_ID_BYTES;
-  return randomPool.subarray(start, randomUsed);
+  const [, nanoseconds] = process.hrtime();
+  id.writeInt32LE(id.readInt32LE(0) ^ Date.now(), 0);
+  id.writeInt32LE(id.readInt32LE(4) ^ nanoseconds, 4);
+  return id;
 }
 
 // ../../clients/typescript/src/reports.ts
@@ -4020,6 +4056,97 @@ function toResult(error, signal) {
   return error instanceof TicketlockError ? error.reason : "CANCELLED";
 }
 
+// ../../clients/typescript/src/work/cancellation.ts
+function isCancellation(error, signal) {
+  const name = error?.name;
+  return name === "AbortError" || name === "TimeoutError" || Boolean(signal?.aborted);
+}
+var Cancellation = class {
+  /** The first cause of cancellation, if any. */
+  cause;
+  /** True if a signal was aborted, so the caller expects a result soon. Closing the client does not set it. */
+  isUrgent = false;
+  /** Called on every cancellation, always with the first cause. Each stage of the call installs its own handler. */
+  onCause;
+  unsubscribes = [];
+  disposal;
+  onDisposed;
+  constructor(signal) {
+    if (signal) {
+      this.follow(signal, () => signal.reason);
+    }
+    for (const enclosing of enclosingSignals()) {
+      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
+    }
+  }
+  onClientClosed() {
+    this.cause ??= { reason: "CLOSED", error: closed() };
+    this.onCause?.(this.cause);
+  }
+  throwIfCancelled() {
+    if (this.cause) {
+      throw this.cause.error;
+    }
+  }
+  /** Resolves when the call has finished. */
+  disposed() {
+    this.disposal ??= new Promise((resolve3) => {
+      this.onDisposed = resolve3;
+    });
+    return this.disposal;
+  }
+  /** Unsubscribes from the signals and resolves `disposed`. Call this when the call has finished. */
+  dispose() {
+    for (const unsubscribe of this.unsubscribes) {
+      unsubscribe();
+    }
+    this.onDisposed?.();
+  }
+  follow(signal, toError) {
+    const cancel = () => {
+      this.isUrgent = true;
+      this.cause ??= { reason: "CANCELLED", error: toError() };
+      this.onCause?.(this.cause);
+    };
+    if (signal.aborted) {
+      cancel();
+    } else {
+      this.unsubscribes.push(subscribe(signal, cancel));
+    }
+  }
+};
+function stoppedByEnclosingWork(cause) {
+  const error = new DOMException(
+    "the enclosing callback was cancelled",
+    "AbortError"
+  );
+  return Object.assign(error, { cause });
+}
+var Subscribers = class {
+  callbacks = /* @__PURE__ */ new Set();
+  listener = () => {
+    for (const callback of this.callbacks) {
+      callback();
+    }
+  };
+};
+var subscribersBySignal = /* @__PURE__ */ new WeakMap();
+function subscribe(signal, callback) {
+  const subscribers = subscribersBySignal.get(signal) ?? new Subscribers();
+  const { callbacks, listener } = subscribers;
+  if (callbacks.size === 0) {
+    subscribersBySignal.set(signal, subscribers);
+    signal.addEventListener("abort", listener);
+  }
+  callbacks.add(callback);
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) {
+      signal.removeEventListener("abort", listener);
+    }
+  };
+}
+
 // ../../clients/typescript/src/work/ending.ts
 var STOP_TEXTS = {
   CANCELLED: "the call was cancelled",
@@ -4101,13 +4228,13 @@ function firstLoss(releases) {
 }
 
 // ../../clients/typescript/src/work/group.ts
-import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
+import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
 
 // ../../clients/typescript/src/holds.ts
 var Hold = class {
   constructor(lock, { message: message2 }) {
     this.lock = lock;
-    this.mode = message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode;
+    this.mode = message2.mode;
     this.permits = message2.permits;
     this.capacity = message2.capacity;
     lock.onUsed();
@@ -4768,13 +4895,12 @@ function isChainable({ message: message2 }) {
 }
 
 // ../../clients/typescript/src/work/group.ts
-var UNLOCK_WAIT_MS = 250;
 var LockGroup = class {
   constructor(plan, stop) {
     this.plan = plan;
     this.stop = stop;
     this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
-    this.isSkippable = plan.requests[0].message.mode === "EXCLUSIVE_JOB";
+    this.isSkippable = dependsOnRuns(plan.requests[0].message);
   }
   plan;
   stop;
@@ -4850,14 +4976,14 @@ var LockGroup = class {
   }
   /** Limits the wait for the unlocks to `UNLOCK_WAIT_MS`. Those that no server has answered by then count as unconfirmed. */
   limitWait() {
-    this.waitLimit ??= setTimeout3(() => {
+    this.waitLimit ??= setTimeout4(() => {
       for (const { lock } of this.holds) {
         lock.stopAwaitingRelease();
       }
     }, UNLOCK_WAIT_MS);
   }
   clearWaitLimit() {
-    clearTimeout3(this.waitLimit);
+    clearTimeout4(this.waitLimit);
   }
   holdToReenter({ key }) {
     const { client, isReentrant } = this.plan;
@@ -4889,7 +5015,7 @@ var LockGroup = class {
 };
 
 // ../../clients/typescript/src/work/stop.ts
-import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
+import { clearTimeout as clearTimeout5, setTimeout as setTimeout5 } from "node:timers";
 var OVERRUN_MS = 5e3;
 var Stop = class {
   constructor(plan) {
@@ -4930,7 +5056,7 @@ var Stop = class {
   }
   endWork() {
     this.scope.signal = void 0;
-    clearTimeout4(this.overrunTimer);
+    clearTimeout5(this.overrunTimer);
   }
   onLost(loss, key) {
     if (this.plan.requests.length > 1) {
@@ -4939,7 +5065,7 @@ var Stop = class {
     this.loss ??= loss;
     const isWorking = this.scope.signal !== void 0;
     if (isWorking) {
-      this.overrunTimer ??= setTimeout4(warnOfOverrun, OVERRUN_MS, key).unref();
+      this.overrunTimer ??= setTimeout5(warnOfOverrun, OVERRUN_MS, key).unref();
     }
     this.abort(loss);
   }
@@ -5009,8 +5135,9 @@ async function attempt(plan, cancellation) {
     isSkippable: group.isSkippable,
     hasReportedSuccess: group.hasReportedSuccess
   };
+  const wasAborted = result.kind === "threw" && !cancellation.cause && isCancellation(result.error, plan.signal);
   const limitWaitIfUrgent = () => {
-    if (cancellation.isUrgent || result.kind === "refused") {
+    if (cancellation.isUrgent || wasAborted || result.kind === "refused") {
       group.limitWait();
     }
   };
@@ -5045,93 +5172,6 @@ function reentryTest({
   isReentrant
 }) {
   return ({ key }) => isReentrant && findHold(client, key) !== void 0;
-}
-
-// ../../clients/typescript/src/work/cancellation.ts
-var Cancellation = class {
-  /** The first cause of cancellation, if any. */
-  cause;
-  /** True if a signal was aborted, so the caller expects a result soon. Closing the client does not set it. */
-  isUrgent = false;
-  /** Called on every cancellation, always with the first cause. Each stage of the call installs its own handler. */
-  onCause;
-  unsubscribes = [];
-  disposal;
-  onDisposed;
-  constructor(signal) {
-    if (signal) {
-      this.follow(signal, () => signal.reason);
-    }
-    for (const enclosing of enclosingSignals()) {
-      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
-    }
-  }
-  onClientClosed() {
-    this.cause ??= { reason: "CLOSED", error: closed() };
-    this.onCause?.(this.cause);
-  }
-  throwIfCancelled() {
-    if (this.cause) {
-      throw this.cause.error;
-    }
-  }
-  /** Resolves when the call has finished. */
-  disposed() {
-    this.disposal ??= new Promise((resolve3) => {
-      this.onDisposed = resolve3;
-    });
-    return this.disposal;
-  }
-  /** Unsubscribes from the signals and resolves `disposed`. Call this when the call has finished. */
-  dispose() {
-    for (const unsubscribe of this.unsubscribes) {
-      unsubscribe();
-    }
-    this.onDisposed?.();
-  }
-  follow(signal, toError) {
-    const cancel = () => {
-      this.isUrgent = true;
-      this.cause ??= { reason: "CANCELLED", error: toError() };
-      this.onCause?.(this.cause);
-    };
-    if (signal.aborted) {
-      cancel();
-    } else {
-      this.unsubscribes.push(subscribe(signal, cancel));
-    }
-  }
-};
-function stoppedByEnclosingWork(cause) {
-  const error = new DOMException(
-    "the enclosing callback was cancelled",
-    "AbortError"
-  );
-  return Object.assign(error, { cause });
-}
-var Subscribers = class {
-  callbacks = /* @__PURE__ */ new Set();
-  listener = () => {
-    for (const callback of this.callbacks) {
-      callback();
-    }
-  };
-};
-var subscribersBySignal = /* @__PURE__ */ new WeakMap();
-function subscribe(signal, callback) {
-  const subscribers = subscribersBySignal.get(signal) ?? new Subscribers();
-  const { callbacks, listener } = subscribers;
-  if (callbacks.size === 0) {
-    subscribersBySignal.set(signal, subscribers);
-    signal.addEventListener("abort", listener);
-  }
-  callbacks.add(callback);
-  return () => {
-    callbacks.delete(callback);
-    if (callbacks.size === 0) {
-      signal.removeEventListener("abort", listener);
-    }
-  };
 }
 
 // ../../clients/typescript/src/work/leader.ts
@@ -5214,7 +5254,7 @@ var Dispatcher = class {
   /** The `run`, `runMany` and `lead` calls in progress. */
   running = /* @__PURE__ */ new Set();
   closing;
-  /** The locks of the callbacks that have called `close`. */
+  /** The locks of the callbacks and blocks that have called `close`. */
   locksInClose = /* @__PURE__ */ new Set();
   /** Validates and copies the options of a `run`, `runMany` or `lead` call. */
   plan(keys, options, work) {
@@ -5333,11 +5373,19 @@ var Dispatcher = class {
       cancellation.onClientClosed();
     }
     this.owner.locks.forEach((lock) => lock.onClientClosed());
-    const own = enclosingLocks(this);
+    const blocks2 = enclosingBlocks().filter(
+      (lock) => this.owner.locks.has(lock)
+    );
+    const own = [...enclosingLocks(this), ...blocks2];
     if (own.length === 0) {
       return this.closing;
     }
     own.forEach((lock) => this.locksInClose.add(lock));
+    for (const lock of this.owner.locks.intersection(new Set(own))) {
+      warnOfClose(
+        `the client was closed inside the block or callback of lock ${lock.key}; if the process exits before that code does, the lock stays held until its lease expires`
+      );
+    }
     return Promise.race([this.closing, this.drained(this.locksInClose)]);
   }
   async lockObserved(observer, request3, options) {
@@ -5472,9 +5520,10 @@ function ownTlsSource(options) {
 function hasAuthorization(headers) {
   return isObject(headers) && Object.keys(headers).some((name) => name.toLowerCase() === "authorization");
 }
-function addHeaders(metadata, headers, token) {
+function toHeaders(headers, token) {
+  const checked = /* @__PURE__ */ new Map();
   if (!isObject(headers)) {
-    return;
+    return checked;
   }
   checkRecord("headers", headers);
   for (const [spelling, value] of Object.entries(headers)) {
@@ -5496,7 +5545,7 @@ function addHeaders(metadata, headers, token) {
         `${setting} cannot be combined with an access token; remove the header or the token`
       );
     }
-    if (metadata.get(name).length > 0) {
+    if (checked.has(name)) {
       throw new TypeError(
         `${setting} is specified more than once; header names are case-insensitive`
       );
@@ -5510,8 +5559,9 @@ function addHeaders(metadata, headers, token) {
     if (name === "user-agent") {
       text2 = `${USER_AGENT} ${text2}`.trim();
     }
-    metadata.set(name, text2);
+    checked.set(name, text2);
   }
+  return checked;
 }
 function isObject(value) {
   return typeof value === "object" && value !== null;
@@ -5739,70 +5789,8 @@ function isKeptByHeartbeats(ticket) {
   return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
 }
 
-// ../../clients/typescript/src/metadata.ts
-import { inspect as inspect4 } from "node:util";
-var Metadata = class _Metadata {
-  values = /* @__PURE__ */ new Map();
-  get(name) {
-    return this.values.get(name.toLowerCase()) ?? [];
-  }
-  set(name, value) {
-    this.values.set(name.toLowerCase(), [checked(name, value)]);
-  }
-  add(name, value) {
-    this.values.set(name.toLowerCase(), [
-      ...this.get(name),
-      checked(name, value)
-    ]);
-  }
-  remove(name) {
-    this.values.delete(name.toLowerCase());
-  }
-  /** Copies all headers from `other` into this object, keeping the existing values too. */
-  merge(other) {
-    for (const [name, values] of Object.entries(other.toJSON())) {
-      for (const value of values) {
-        this.add(name, value);
-      }
-    }
-  }
-  clone() {
-    const copy = new _Metadata();
-    copy.merge(this);
-    return copy;
-  }
-  /** Returns the first value of each header. */
-  getMap() {
-    return Object.fromEntries(
-      [...this.values].map(([name, values]) => [name, values[0]])
-    );
-  }
-  toJSON() {
-    return Object.fromEntries(this.values);
-  }
-  /** @internal Shows only the header names in logs, because the values can be secrets. */
-  [inspect4.custom]() {
-    return { names: [...this.values.keys()] };
-  }
-  toHttp2Headers() {
-    const toText2 = (value) => typeof value === "string" ? value : value.toString("base64");
-    return Object.fromEntries(
-      [...this.values].map(([name, values]) => [name, values.map(toText2)])
-    );
-  }
-};
-function checked(name, value) {
-  const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
-  if (!/^[\w.-]+$/.test(name) || !isValid) {
-    throw new TypeError(
-      `metadata "${name}": expected a valid header name and a printable ASCII value; if the name ends in -bin, the value must be a Buffer`
-    );
-  }
-  return Buffer.isBuffer(value) ? value : String(value);
-}
-
 // ../../clients/typescript/src/observer.ts
-import { inspect as inspect5 } from "node:util";
+import { inspect as inspect4 } from "node:util";
 var WARNING_INTERVAL_MS = 6e4;
 var Observer = class {
   observe;
@@ -5831,14 +5819,14 @@ var Observer = class {
       this.warnedAt = now;
       process.emitWarning(
         "the observer failed; locks are not affected, and this warning appears at most once a minute",
-        { code: "TICKETLOCK_OBSERVER", detail: inspect5(error) }
+        { code: "TICKETLOCK_OBSERVER", detail: inspect4(error) }
       );
     }
   }
 };
 
 // ../../clients/typescript/src/connection.ts
-import { clearTimeout as clearTimeout5, setImmediate as setImmediate4, setTimeout as setTimeout5 } from "node:timers";
+import { clearTimeout as clearTimeout6, setImmediate as setImmediate4, setTimeout as setTimeout6 } from "node:timers";
 
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
@@ -6026,10 +6014,10 @@ var Connection = class {
   /** Ensures that `onTimer` runs no later than `at`. */
   setTimer(at, now) {
     if (at < this.timerAt) {
-      clearTimeout5(this.timer);
+      clearTimeout6(this.timer);
       this.timerAt = at;
       const delayMs3 = Math.min(Math.max(1, at - now), PING_MS);
-      this.timer = setTimeout5(this.onTimer, Math.ceil(delayMs3)).unref();
+      this.timer = setTimeout6(this.onTimer, Math.ceil(delayMs3)).unref();
       this.stalls.expectTimer(now + delayMs3, now);
     }
   }
@@ -7364,10 +7352,6 @@ var DISPATCHER = /* @__PURE__ */ Symbol("dispatcher");
 var Client = class {
   owner;
   timeoutMs;
-  /** Additional headers for every call. Changes take effect on an existing connection within a few seconds. */
-  metadata = new Metadata();
-  /** The locks that this client holds or is waiting for. */
-  locks = /* @__PURE__ */ new Set();
   /** @internal */
   [DISPATCHER];
   constructor(endpoints, options) {
@@ -7395,12 +7379,10 @@ var Client = class {
       urls.map(parseEndpoint),
       hasAuthorization(options.headers) ? void 0 : invitation
     );
-    addHeaders(this.metadata, options.headers, token);
     const identity = {
       token,
       tls: ownTlsSource(options) ?? tlsSource(options, invitation),
-      metadata: this.metadata,
-      hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0
+      headers: toHeaders(options.headers, token)
     };
     const partitions = new Partitions(
       urls,
@@ -7409,7 +7391,7 @@ var Client = class {
       this.timeoutMs
     );
     this[DISPATCHER] = new Dispatcher(
-      this,
+      { locks: /* @__PURE__ */ new Set(), timeoutMs: this.timeoutMs },
       partitions,
       followsPartitions,
       observer
@@ -7505,7 +7487,11 @@ var Client = class {
       result = await inScope(scope, () => work(lock));
       lock.checkNotClosed();
     } catch (error) {
-      await hold2.leaveWithFailure(isJob(request3.message)).catch(() => void 0);
+      let release3 = hold2.leaveWithFailure(isJob(request3.message));
+      if (isCancellation(error, options.signal)) {
+        release3 = lock.awaitBriefly(release3);
+      }
+      await release3.catch(() => void 0);
       throw error;
     }
     let release2 = hold2.leaveWithSuccess(isJob(request3.message));
@@ -7545,15 +7531,15 @@ var Client = class {
    * Releases a lock, given its key and fencing token. Use it for a lock that another process passed to you with `Lock.handOver`. Returns
    * false if the lock was already released or lost.
    *
-   * Reports that the critical section succeeded, unless you pass `{ success: false }`. A job with `once` or `sequence` requires `success`.
-   * Without it, the call releases the lock, records a failure and throws a `TypeError`.
+   * Pass `success` to report whether the critical section succeeded. Without it, no outcome is recorded. A job with `once` or `sequence`
+   * requires it: otherwise, the call releases the lock, records a failure and throws a `TypeError`.
    */
   async unlockToken(key, fencingToken, options) {
     const { status, note } = toOutcome(options, true);
     const request3 = {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
-      outcome: { status: status ?? "SUCCESS", note },
+      outcome: { status, note },
       outcomeIsDefault: status === void 0 || void 0,
       // With this ID, the server gives a retry the same response as the first attempt.
       unlockId: newRequestId()
@@ -7569,9 +7555,10 @@ var Client = class {
   /**
    * Shuts down the client: releases its locks and closes its connections. Waits at most 5 s.
    *
-   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by a `run`, `runMany`, `lead` or `withLock` callback
-   * is released only when that callback exits. If the callback is still running after 5 s, the client stops renewing its lock and lets it
-   * expire. A `close` inside a `withLock` callback does not wait for that callback.
+   * It first aborts each held lock's `signal`, to tell your code to stop. A lock held by an `await using` block, or by a `run`, `runMany`,
+   * `lead` or `withLock` callback, is released only when that code exits. If it is still running after 5 s, the client stops renewing its
+   * lock, emits a process warning with the code `TICKETLOCK_CLOSE` and lets the lease expire. A `close` inside a block or a `withLock`
+   * callback emits that warning too, and does not wait for that code.
    */
   close() {
     return this[DISPATCHER].close();
@@ -7588,7 +7575,7 @@ var Client = class {
     };
   }
   /** @internal */
-  [inspect6.custom]() {
+  [inspect5.custom]() {
     return this.toJSON();
   }
 };
