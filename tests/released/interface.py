@@ -109,7 +109,23 @@ REQUESTS = """\
 
 
 # Lines of the baseline release that were broken on purpose. Each needs an upgrade step in the changelog.
-BROKEN: set[str] = set()
+BROKEN: set[str] = {
+    "errors => ALREADY_FROZEN ALREADY_EXISTS",
+    "option of freeze => --no-replace",
+    "option of serve => --ids-per-key-max",
+    "option of serve => --ids-per-key-max default: 1000",
+    "option of serve => --ids-per-key-max env: TICKETLOCK_IDS_PER_KEY_MAX",
+    "option of serve => --job-ids-max",
+    "option of serve => --job-ids-max default: 100000",
+    "option of serve => --job-ids-max env: TICKETLOCK_JOB_IDS_MAX",
+    "option of serve => --protected-ids-max",
+    "option of serve => --protected-ids-max default: 400000",
+    "option of serve => --protected-ids-max env: TICKETLOCK_PROTECTED_IDS_MAX",
+    "option of serve => --protected-ids-per-key-max default: 10000",
+    "ticketlock unlock d --token 1 -o json => .was_connected bool",
+    "ticketlock unlock d --token TOKEN -o json => .was_connected bool",
+    "ticketlock unlock e --token TOKEN --failed 'half done' -o json => .was_connected bool",
+}
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:

@@ -11,6 +11,7 @@ pub(crate) fn frozen(wire: v1::FreezeResponse) -> Frozen {
         freeze: freeze(wire.freeze.unwrap_or_default()),
         is_kept: wire.is_kept,
         replaced: wire.replaced.map(freeze),
+        others: wire.others.into_iter().map(freeze).collect(),
         covered: wire.covered.map(frozen_keys),
         scope: wire.scope.map(scope),
     }
@@ -29,6 +30,7 @@ fn frozen_keys(wire: v1::FrozenKeys) -> FrozenKeys {
         longer_keys: wire.longer_keys,
         permanent_prefixes: wire.permanent_prefixes,
         held_keys: wire.held_keys,
+        promoted_keys: wire.promoted_keys,
         nested_waits: nested_waits.collect(),
     }
 }

@@ -19,7 +19,7 @@ use super::prefix_set::PrefixSet;
 use super::shard::Priority;
 use crate::status::{ApiError, ErrorReason};
 
-pub(crate) use freezes::{IfLonger, Replacement};
+pub(crate) use freezes::{FreezeChoice, IfLonger};
 pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools per server.
@@ -91,11 +91,20 @@ impl Service {
         self.config().access.is_none() || one.by.split('/').next() == other.by.split('/').next()
     }
 
-    /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects.
+    /// Returns true if two operator names stand for the same operator. A name starts with `IDENTITY/` unless it arrived
+    /// on the admin socket, so a name with an identity also matches the same name without it.
+    pub(super) fn is_same_operator(&self, one: &str, other: &str) -> bool {
+        let adds_identity = |long: &str, short: &str| long.split_once('/').is_some_and(|(_, name)| name == short);
+        one == other || (self.config().access.is_some() && (adds_identity(one, other) || adds_identity(other, one)))
+    }
+
+    /// Changes the pool of a key. Returns the pool after the change, with the members that `is_wanted` selects. Fails if
+    /// `expected_version` is set and the pool has another version.
     pub(crate) async fn change_pool(
         &self,
         key: &Arc<str>,
         change: PoolChange,
+        expected_version: Option<u64>,
         is_wanted: impl Fn(usize, &Member) -> bool,
     ) -> Result<Option<PoolView>, ApiError> {
         let work = async {
@@ -105,10 +114,11 @@ impl Service {
                 _ => {}
             }
             let changed = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
-                rules.change_pool(key, change, now, steps)?;
+                check_pool_version(expected_version, rules.pool_version(key))?;
+                rules.change_pool(key, change, now, steps).map_err(ApiError::Pool)?;
                 Ok(rules.pool_view(key, is_wanted, POOL_WAITERS, now))
             });
-            changed.await?.map_err(ApiError::Pool)
+            changed.await?
         };
         self.change_definitions(&Scope::new(Arc::clone(key), true), work).await
     }
@@ -194,4 +204,15 @@ impl Service {
         self.pace_reads(keys.len() / 16).await;
         Ok(keys)
     }
+}
+
+/// Fails unless a pool has the version that a conditional change expects. A key without a pool has version 0.
+fn check_pool_version(expected: Option<u64>, present: u64) -> Result<(), ApiError> {
+    let message = match expected {
+        None => return Ok(()),
+        Some(version) if version == present => return Ok(()),
+        Some(0) => "the key already has a pool, which was left as it is; edit that pool instead",
+        Some(_) => "the pool has changed since you read it, and was left as it is; review it and try again",
+    };
+    Err(ApiError::new(ErrorReason::PoolChanged, message))
 }

@@ -419,7 +419,17 @@ impl ShardHarness {
                 let jobs = self.shard.jobs();
                 jobs.runs_of(run.key()).contains(run) || jobs.ids_of(run.key()).any(|id| id == run)
             }
-            NumberedRecord::Freeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
+            NumberedRecord::Freeze(_, record) => {
+                let freezes = self.shard.freezes().map(|it| &it.freeze);
+                let is_longest = record
+                    .others
+                    .iter()
+                    .all(|it| it.unix_end() <= record.longest.unix_end());
+                is_longest
+                    && freezes
+                        .filter(|it| it.scope == record.longest.scope)
+                        .eq(record.freezes())
+            }
             NumberedRecord::Pool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             NumberedRecord::Release(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
             NumberedRecord::Unrun(skip) if skip.is_miss() => {
@@ -436,12 +446,16 @@ impl ShardHarness {
                 NumberedRecord::Release(..) | NumberedRecord::Members(..) | NumberedRecord::Unlock(_)
             )
         });
+        let jobs = self.shard.jobs();
         let ids = self.runs().into_iter().filter(|run| !run.has_details).count();
-        let of_jobs = ids
-            + self.shard.jobs().runs_below("").flatten().count()
-            + self.shard.jobs().skips().with_prefix("").count()
-            + self.shard.jobs().misses().with_prefix("").count();
-        let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
+        let unrun = jobs
+            .skips()
+            .with_prefix("")
+            .chain(jobs.misses().with_prefix(""))
+            .count();
+        let of_jobs = ids + jobs.runs_below("").flatten().count() + unrun;
+        let frozen_scopes = BTreeSet::from_iter(self.shard.freezes().map(|it| &it.freeze.scope));
+        let expected = of_jobs + frozen_scopes.len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
     }
 

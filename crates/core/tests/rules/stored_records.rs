@@ -52,8 +52,11 @@ impl StoredRecords {
             Change::PutNumbered(record) => match (self.numbered.insert(record.number(), record.clone()), record) {
                 (None, _) => {}
                 (Some(NumberedRecord::Run(earlier)), NumberedRecord::Run(run)) => {
-                    let is_renewal = run.token == earlier.token && run.days > earlier.days;
-                    assert!(is_renewal, "a run may only be overwritten on a later day (R7)");
+                    let is_new_version = run.token == earlier.token && run != earlier;
+                    assert!(
+                        is_new_version,
+                        "a run may only be overwritten by a changed version of itself"
+                    );
                 }
                 (Some(earlier), _) => panic!("{earlier:?} was overwritten"),
             },

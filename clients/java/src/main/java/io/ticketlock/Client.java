@@ -331,6 +331,10 @@ public final class Client implements AutoCloseable {
    * callback throws, you get that exception instead, with the loss attached as a suppressed
    * exception.
    *
+   * <p>If the callback ends with an interrupt, the call waits only 250 ms for a server to
+   * acknowledge the unlock. The unlock continues in the background, and delays the JVM's exit by up
+   * to 5 s.
+   *
    * <p>{@link #close} sets {@link Lock#isStopRequested}, and waits up to 5 s for the callback. The
    * unlock then reports failure, unless the callback has called {@link Lock#unlock(boolean,
    * String)}.
@@ -349,14 +353,16 @@ public final class Client implements AutoCloseable {
     try {
       result = lock.runBlock(work);
     } catch (Throwable error) {
+      boolean isCancelled =
+          Thread.currentThread().isInterrupted() || Interrupter.wrapsInterrupt(error);
       try {
-        lock.endWork(Messages.FAILURE);
+        lock.endWork(Messages.FAILURE, isCancelled);
       } catch (TicketlockException loss) {
         error.addSuppressed(loss);
       }
       throw error;
     }
-    lock.endWork(Messages.SUCCESS);
+    lock.endWork(Messages.SUCCESS, Thread.currentThread().isInterrupted());
     return result;
   }
 
@@ -466,9 +472,13 @@ public final class Client implements AutoCloseable {
    *       {@link LockOptions#onLost} listener with reason {@code CLOSED}. If such a callback calls
    *       this method itself, the method returns without waiting for it, and it has the rest of the
    *       5 s to exit.
-   *   <li>For any other lock, the client first calls the {@link LockOptions#onLost} listener with
-   *       reason {@code CLOSED}. It waits up to 1 s for these listeners, and then releases the
-   *       locks.
+   *   <li>A lock from {@link #lock}, {@link #tryLock} or {@link #reentrantLock} is reported as lost
+   *       in the same way, and stays held until you unlock it, for example at the end of its {@code
+   *       try} block. If that takes more than 5 s, the client logs the key, and the lock expires
+   *       with its lease.
+   *   <li>Such a lock is released without an unlock only if the thread that acquired it calls this
+   *       method, has ended or is inside {@link System#exit}. The client first waits up to 1 s for
+   *       the {@link LockOptions#onLost} listeners.
    * </ul>
    */
   @Override
