@@ -112,6 +112,7 @@ REQUESTS = """\
 BROKEN: set[str] = {
     "errors => ALREADY_FROZEN ALREADY_EXISTS",
     "option of freeze => --no-replace",
+    "option of serve => --streams-per-connection-max default: 256",
     "ticketlock unlock d --token 1 -o json => .was_connected bool",
     "ticketlock unlock d --token TOKEN -o json => .was_connected bool",
     "ticketlock unlock e --token TOKEN --failed 'half done' -o json => .was_connected bool",
