@@ -122,6 +122,7 @@ BROKEN: set[str] = {
     "option of serve => --protected-ids-max default: 400000",
     "option of serve => --protected-ids-max env: TICKETLOCK_PROTECTED_IDS_MAX",
     "option of serve => --protected-ids-per-key-max default: 10000",
+    "option of serve => --streams-per-connection-max default: 256",
     "ticketlock unlock d --token 1 -o json => .was_connected bool",
     "ticketlock unlock d --token TOKEN -o json => .was_connected bool",
     "ticketlock unlock e --token TOKEN --failed 'half done' -o json => .was_connected bool",
