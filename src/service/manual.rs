@@ -8,7 +8,7 @@ use ticketlock_core::shard::{ManualChange, ManualHold};
 use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, TicketId};
 
 use super::Service;
-use crate::status::ApiError;
+use crate::status::{ApiError, ErrorReason};
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 /// Appended to the operator's name to form the owner of a manual hold.
@@ -70,19 +70,37 @@ impl Service {
     /// Changes the end time of a manual hold, or releases it. Returns `None` unless exactly one hold matches.
     pub(crate) async fn change_hold(&self, key: &str, change: HoldChange<'_>) -> Result<Option<ChangedHold>, ApiError> {
         let is_own = |hold: &ManualHold| self.is_same_operator(operator_of(hold), change.by);
-        let choose = |mut holds: Vec<ManualHold>| {
-            holds.retain(|hold| {
-                change
-                    .ticket
-                    .map_or_else(|| is_own(hold), |ticket| hold.ticket == ticket)
-            });
-            let [hold] = holds.as_slice() else { return None };
-            Some((hold.ticket, change.for_hold(hold, is_own(hold))))
-        };
+        // An operator must not undo a colleague's extension of their own hold unknowingly either.
+        let is_unchanged_by_others = |hold: &ManualHold| metadata_value(hold, EXTENDED_BY_METADATA).is_none();
+        let mut earlier_revoke = None;
         let shard = self.shards.for_key(key);
-        let before = shard
-            .change_and_wait(|rules, now, steps| rules.change_chosen_hold(key, choose, now, steps))
-            .await?;
+        let changed = shard.change_and_wait(|rules, now, steps| {
+            let revokes = Vec::from_iter(rules.pending_revokes().filter(|pending| *pending.key == *key).cloned());
+            let choose = |mut holds: Vec<ManualHold>| {
+                holds.retain(|hold| match change.ticket {
+                    Some(ticket) => hold.ticket == ticket,
+                    None => is_own(hold) && is_unchanged_by_others(hold),
+                });
+                let [hold] = holds.as_slice() else { return None };
+                if let Some(end) = change.end
+                    && let Some(pending) = revokes.iter().find(|pending| pending.ticket == hold.ticket)
+                    && pending.deadline < now.after(end.left)
+                {
+                    earlier_revoke = Some((Arc::clone(&pending.revoke.by), pending.deadline.since(now)));
+                    return None;
+                }
+                Some((hold.ticket, change.for_hold(hold, is_own(hold))))
+            };
+            rules.change_chosen_hold(key, choose, now, steps)
+        });
+        let before = changed.await?;
+        if let Some((by, left)) = earlier_revoke {
+            let problem = format!(
+                "cannot be extended, because {by} has revoked this hold, which ends in {} s; place a new hold instead",
+                left.as_secs()
+            );
+            return Err(ApiError::field(ErrorReason::InvalidTtl, "duration", problem));
+        }
 
         Ok(before.map(|hold| ChangedHold {
             ticket: hold.ticket,
@@ -102,7 +120,7 @@ impl HoldChange<'_> {
         match (self.end, other) {
             (Some(end), _) => {
                 let mut entries = metadata(self.reason, end);
-                if let Some(name) = other.or_else(|| metadata_value(hold, EXTENDED_BY_METADATA)) {
+                if let Some(name) = other {
                     entries.push((EXTENDED_BY_METADATA.to_owned(), name.to_owned()));
                 }
                 ManualChange::End(end.left, entries.into())

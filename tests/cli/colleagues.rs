@@ -182,3 +182,34 @@ fn colleagues_under_sudo_are_different_operators_but_the_same_lock_owner() {
     sudo("ann", "lock k --detach", 0);
     assert!(!show(&server, "k")["holders"][0]["owner"].to_string().contains("+ann"));
 }
+
+#[test]
+fn a_hold_that_a_colleague_has_extended_needs_its_ticket() {
+    let server = ServerProcess::start();
+    check(&server, "hold k --for 1h --reason incident --owner ann", 0);
+    let ticket = show(&server, "k")["holders"][0]["ticket"].take();
+    check(
+        &server,
+        &format!("extend k --ticket {ticket} --for 9h --reason restore --owner bob"),
+        0,
+    );
+    for action in ["extend k --for 2h", "release k"] {
+        let output = check(&server, &format!("{action} --reason mine --owner ann"), 75);
+        assert_has(&output, &["a colleague has extended it"]);
+    }
+    check(
+        &server,
+        &format!("extend k --ticket {ticket} --for 2h --reason mine --owner ann"),
+        0,
+    );
+    check(&server, "release k --reason mine --owner ann", 0);
+}
+
+#[test]
+fn a_revoked_hold_cannot_be_extended_past_its_deadline() {
+    let server = ServerProcess::start();
+    check(&server, "hold k --for 1h --reason incident --owner ann", 0);
+    check(&server, "revoke k --within 10m --reason stuck --owner bob", 0);
+    let output = check(&server, "extend k --for 2h --reason longer --owner ann", 64);
+    assert_has(&output, &["bob has revoked this hold"]);
+}

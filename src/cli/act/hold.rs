@@ -392,7 +392,7 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
             holds.join(", ")
         ),
         (Some(holds), None) => format!(
-            "you have no manual hold on this key, or several. Select one of these: {}",
+            "you have no manual hold on this key, or several, or a colleague has extended it. Select one of these: {}",
             holds.join(", ")
         ),
     };

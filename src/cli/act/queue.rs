@@ -51,7 +51,7 @@ pub struct PromoteArgs {
     key: String,
     #[command(flatten)]
     waiter: WaiterArgs,
-    /// Also cancel the requests that were queued before this one.
+    /// Also cancel the requests that were queued before this one, except for manual holds.
     #[arg(long)]
     skip_overtaken: bool,
     /// Reason, shown to the other waiting clients and recorded in the audit log.
@@ -249,9 +249,10 @@ fn report_protection(key: &str, promoted: &Promoted) {
     match &promoted.key_freeze {
         _ if has_pool => {}
         Some(freeze) => print_message(&format!(
-            "the key remains {}\n  When other deployments may replace this one, run: {}",
+            "the key remains {}\n  When other deployments may replace this one, run: {} --id {}",
             describe_freeze(freeze),
-            commands::thaw_key(key)
+            commands::thaw_key(key),
+            freeze.id
         )),
         None => print_message(&format!(
             "if this is a hotfix or a rollback, the next deployment will replace it.\n  \

@@ -159,6 +159,11 @@ impl PackedRun {
         self.is_success && (head.id.is_some() || head.sequence.is_some())
     }
 
+    /// Returns true for a success with a `once` ID that no operator has cleared.
+    pub(crate) fn has_id(&self) -> bool {
+        self.is_success && !self.is_cleared && self.head().id.is_some()
+    }
+
     /// Returns true for a success that was not stopped, and whose `once` ID no operator has cleared.
     #[must_use]
     pub fn has_finished_its_work(&self) -> bool {

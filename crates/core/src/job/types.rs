@@ -200,7 +200,7 @@ pub struct JobRecord {
     pub latest_success: Option<Arc<Run>>,
     /// The successful run with the highest `sequence` (R3).
     pub highest: Option<Arc<Run>>,
-    /// The number of retained `once` IDs (R2), including the markers of corrected ones.
+    /// The number of retained `once` IDs (R2).
     pub ids: usize,
     pub latest_skip: Option<Arc<UnrunJob>>,
     /// The number of retained skips.

@@ -54,6 +54,8 @@ struct KeyIds {
     days: DaysOfUse,
     /// The wall-clock time of the last request or run.
     used_at: u32,
+    /// The number of entries with a `once` ID that no operator has cleared.
+    with_id: u32,
     /// The number of entries in `by_day`.
     listed: u32,
     /// How many of those were last requested before the oldest of `days`.
@@ -139,12 +141,8 @@ impl IdIndex {
         self.get(key).map(|ids| ids.days).unwrap_or_default()
     }
 
-    /// Returns the number of a key's entries that have a `once` ID or a correction.
     pub(super) fn id_count(&self, key: &str) -> usize {
-        self.get(key).map_or(0, |ids| {
-            let highest = ids.highest.iter().filter(|run| run.head().id.is_some());
-            ids.listed as usize + highest.count()
-        })
+        self.get(key).map_or(0, |ids| ids.with_id as usize)
     }
 
     pub(super) fn protected_count(&self, key: &str) -> usize {
@@ -275,6 +273,7 @@ impl IdIndex {
             highest: None,
             days: DaysOfUse::default(),
             used_at: short_time(run.unix_seconds),
+            with_id: 0,
             listed: 0,
             stale: 0,
             is_idle: false,
@@ -294,6 +293,7 @@ impl IdIndex {
         }
 
         let ids = &mut self.keys[slot];
+        ids.with_id += u32::from(run.has_id());
         ids.note_use(short_time(run.unix_seconds), self.clock);
         if run.days != DaysOfUse::default() {
             ids.note_use(run.days.clock, self.clock);
@@ -325,6 +325,7 @@ impl IdIndex {
 
         let ids = &mut self.keys[slot];
         let position = Position::of(slot, run);
+        ids.with_id -= u32::from(run.has_id());
         ids.highest.take_if(|highest| Arc::ptr_eq(highest, run));
         if self.by_day.remove(&position).is_some() {
             ids.listed -= 1;

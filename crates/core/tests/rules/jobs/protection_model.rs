@@ -68,7 +68,7 @@ proptest! {
                     let was_protected = of_key.is_protected(id);
                     let Ok(has_run) = try_job(&mut harness, &key.to_string(), id) else {
                         prop_assert!(!was_protected, "a protected ID was rejected");
-                        if harness.shard.jobs().summary(&key.to_string()).ids > 0 {
+                        if harness.shard.jobs().ids_of(&key.to_string()).next().is_some() {
                             of_key.note_use(harness.wall_clock);
                         }
                         continue;
