@@ -81,12 +81,11 @@ fn a_wait_that_ends_without_a_grant_leaves_no_request() {
         assert_empty_queue();
     }
 
-    for signal in [Signal::TERM, Signal::INT] {
-        let (mut hold, _) = waiting_hold(&server, "--for 1h");
-        kill_process(Pid::from_child(&hold), signal).expect("sent");
-        assert!(!hold.wait().expect("it ends").success());
-        assert_empty_queue();
-    }
+    // Do not use SIGINT, because it is ignored if the tests run in the background of a script.
+    let (mut hold, _) = waiting_hold(&server, "--for 1h");
+    kill_process(Pid::from_child(&hold), Signal::TERM).expect("sent");
+    assert!(!hold.wait().expect("it ends").success());
+    assert_empty_queue();
 
     let (hold, _) = waiting_hold(&server, "--for 1h");
     let ticket = &show(&server, "k")["waiters"][0]["ticket"];

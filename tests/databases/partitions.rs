@@ -1,7 +1,7 @@
 //! Goal: a restore, a lost assignment and a move from or to a partition without a server never give a key a second owner, and never leave
 //! it without one.
 
-#![expect(clippy::expect_used, reason = "tests")]
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::process::Output;
 

@@ -179,11 +179,12 @@ fn check(is_busy: bool, has_key_per_name: bool, clock_error: fn(u64) -> i64) {
         for minute in 0..24 * 60 {
             server.unix_seconds = midnight + minute * 60;
             let id = (day * 24 * 60 + minute).to_string();
-            let every_minute = (0..100).map(|job| ("minute", job, minute));
-            let hourly = (0..if minute % 60 == 0 { 500 } else { 0 }).map(|job| ("hour", job, minute / 60 + day * 24));
-            for (kind, job, turn) in every_minute.chain(hourly) {
-                if is_busy && (turn as usize + job).is_multiple_of(divisor) {
-                    assert!(server.run(&format!("jobs/{kind}-{job}"), &id));
+            if is_busy {
+                for job in (0..100).filter(|job| (minute as usize + job).is_multiple_of(divisor)) {
+                    assert!(server.run(&format!("jobs/minute-{job}"), &id));
+                }
+                for job in (0..500_usize.div_ceil(divisor)).filter(|_| minute % 60 == 0) {
+                    assert!(server.run(&format!("jobs/hour-{job}"), &id));
                 }
             }
             for importer in importers.iter_mut().filter(|_| minute == 120 && day >= FULL) {
