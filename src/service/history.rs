@@ -8,8 +8,7 @@ use std::sync::Arc;
 use ticketlock_core::Shard;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::{PackedRun, Run, UnrunJob};
-use ticketlock_core::record::{EndReason, TicketEnd};
-use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
+use ticketlock_core::types::{EndReason, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketEnd, TicketId};
 
 use super::Service;
 use super::shard::Priority;

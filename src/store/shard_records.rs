@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use ticketlock_core::record::{
-    Change, DelayRecord, EndRecord, LoadedDelay, LoadedTicket, NumberedRecord, OutcomeRecord, Records, TicketEnd,
-    TicketRecord,
+    Change, DelayRecord, EndRecord, LoadedDelay, LoadedTicket, NumberedRecord, OutcomeRecord, Records, TicketRecord,
 };
-use ticketlock_core::types::{TicketId, Token};
+use ticketlock_core::types::{TicketEnd, TicketId, Token};
 
 use super::types::{HistoryQuery, PastTicket, StoredHistory};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::control::{Freeze, Notice};
 use ticketlock_core::job::{Correction, Job};
-use ticketlock_core::record::{Change, EndReason, HoldRecord, NumberedRecord, TicketEnd, TicketRecord};
-use ticketlock_core::types::{LockSpec, LostReason};
+use ticketlock_core::record::{Change, HoldRecord, NumberedRecord, TicketRecord};
+use ticketlock_core::types::{EndReason, LockSpec, LostReason, TicketEnd};
 
 /// The bytes allowed for a record's numeric fields and length prefixes.
 const RECORD_OVERHEAD: usize = 128;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::control::Notice;
-use ticketlock_core::record::{Change, Records, TicketEnd};
-use ticketlock_core::types::{LockSpec, TicketId, Token};
+use ticketlock_core::record::{Change, Records};
+use ticketlock_core::types::{LockSpec, TicketEnd, TicketId, Token};
 use ticketlock_input::validity::Validity;
 
 use super::maintenance::MaintenanceTask;

@@ -15,8 +15,7 @@ use foldhash::fast::FixedState;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::control::Notice;
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
-use ticketlock_core::record::{EndReason, TicketEnd};
-use ticketlock_core::types::{Outcome, TicketId};
+use ticketlock_core::types::{EndReason, Outcome, TicketEnd, TicketId};
 
 use crate::store::PastTicket;
 use crate::sync::Mutex;

@@ -19,11 +19,10 @@ use ticketlock::internals::service::{Clock, IdSource};
 use ticketlock::internals::store::file::{self, OpenError};
 use ticketlock::internals::store::{Commit, CommitCallback, JournalStore, Store, StoreError};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord, Records,
-    TicketRecord,
+    ActivePeriod, Change, ClaimRecord, EndRecord, HoldRecord, HolderState, OutcomeRecord, Records, TicketRecord,
 };
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{LockSpec, LostReason, Outcome, OutcomeStatus, RequestId, TicketId, Token};
+use ticketlock_core::types::{EndReason, LockSpec, LostReason, Outcome, OutcomeStatus, RequestId, TicketId, Token};
 
 const SHARDS: u32 = 4;
 const DATABASE: &str = "journal.db";

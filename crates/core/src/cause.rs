@@ -5,9 +5,8 @@ use alloc::format;
 use alloc::sync::Arc;
 
 use crate::control::{Freeze, Notice};
-use crate::job::{Correction, Job, Run};
-use crate::record::EndReason;
-use crate::types::{LockSpec, Token};
+use crate::job::types::{Correction, Job, Run};
+use crate::types::{EndReason, LockSpec, Token};
 
 /// Why a request was rejected, when there is more detail than its [`RefusedReason`](crate::types::RefusedReason).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,13 +10,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::cause::Cause;
 use crate::control::{FreezeRecord, FurtherMembers, MemberRelease, Pool, Promotion};
 use crate::job::{Job, PackedRun, UnrunJob};
-use crate::types::{LockSpec, LostReason, Mode, Outcome, RefusedReason, RequestId, TicketId, Token};
+use crate::types::{EndReason, LockSpec, Mode, Outcome, RequestId, TicketEnd, TicketId, Token};
 
 /// A change to the records of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,26 +219,6 @@ pub struct EndRecord {
     pub end: EndReason,
     /// Why a waiter left the queue without a grant.
     pub cause: Option<Arc<Cause>>,
-}
-
-/// The reason why a request ended without an unlock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EndReason {
-    /// The request held the lock and lost it.
-    Lost(LostReason),
-    /// The request was rejected while waiting.
-    Refused(RefusedReason),
-}
-
-/// How a hold or a wait ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TicketEnd {
-    /// The duration of the hold, or of the wait if the request was never granted.
-    pub lasted: Duration,
-    /// `None` if the holder unlocked.
-    pub reason: Option<EndReason>,
-    /// The outcome that the holder has reported.
-    pub outcome: Outcome,
 }
 
 /// The record of an outcome that the next holder of a key will receive (G5).

@@ -291,3 +291,23 @@ pub enum RefusedReason {
     /// The stream ended, and the client did not resume the request in time.
     Disconnected,
 }
+
+/// The reason why a request ended without an unlock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EndReason {
+    /// The request held the lock and lost it.
+    Lost(LostReason),
+    /// The request was rejected while waiting.
+    Refused(RefusedReason),
+}
+
+/// How a hold or a wait ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TicketEnd {
+    /// The duration of the hold, or of the wait if the request was never granted.
+    pub lasted: Duration,
+    /// `None` if the holder unlocked.
+    pub reason: Option<EndReason>,
+    /// The outcome that the holder has reported.
+    pub outcome: Outcome,
+}

@@ -9,9 +9,8 @@ use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::job::PackedRun;
 use ticketlock_core::output::{KeyView, PendingRevoke, Refused};
-use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
-use ticketlock_core::types::{TicketId, Token};
+use ticketlock_core::types::{EndReason, TicketId, Token};
 use ticketlock_proto::v1;
 
 use crate::access::{Action, Caller, Permission};

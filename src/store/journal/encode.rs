@@ -11,10 +11,10 @@ use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FreezeRecord, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, UnrunJob};
 use ticketlock_core::record::{
-    Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
-    TicketEnd, TicketRecord, TokenUnlock,
+    Change, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord, TicketRecord,
+    TokenUnlock,
 };
-use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
+use ticketlock_core::types::{EndReason, LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId, TicketEnd};
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{

@@ -12,13 +12,13 @@ use ticketlock_core::control::{
 };
 use ticketlock_core::job::{Correction, Job, PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
-    OutcomeRecord, Revoke, TicketEnd, TicketRecord, TokenUnlock,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
+    Revoke, TicketRecord, TokenUnlock,
 };
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{
-    LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
-    Token,
+    EndReason, LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner,
+    TicketEnd, TicketId, Token,
 };
 
 use super::access_record::AccessRecord;

@@ -14,12 +14,12 @@ use std::time::Duration;
 use prost::Message as _;
 use ticketlock_core::cause::WinnerState;
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, NumberedRecord,
-    OutcomeRecord, TicketEnd, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, NumberedRecord, OutcomeRecord,
+    TicketRecord,
 };
 use ticketlock_core::types::{
-    LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
-    Token,
+    EndReason, LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner,
+    TicketEnd, TicketId, Token,
 };
 
 use self::details::{

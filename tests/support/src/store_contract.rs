@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use ticketlock::internals::store::{Commit, CommitCallback, HistoryQuery, Store, StoreError};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, HoldRecord, HolderState, OutcomeRecord,
-    Records, TicketEnd, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, OutcomeRecord, Records,
+    TicketRecord,
 };
 use ticketlock_core::types::{
-    LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
-    Token,
+    EndReason, LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner,
+    TicketEnd, TicketId, Token,
 };
 
 /// Runs all checks. `new_store` must return a new, empty store with four shards.

@@ -3,7 +3,7 @@
 mod days_of_use;
 mod limits;
 mod packed_run;
-mod types;
+pub(crate) mod types;
 
 pub use days_of_use::{DAY_SECONDS, DaysOfUse, short_time};
 pub use limits::{Census, Eviction, ForgottenId, HistoryLimits, IdCounts, IdsElsewhere, ShardCensus};

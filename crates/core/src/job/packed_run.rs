@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::Notice;
 use crate::job::days_of_use::DaysOfUse;
 use crate::job::types::{Correction, Job, Run};
-use crate::record::TicketEnd;
-use crate::types::{LockSpec, RequestId, TicketId, Token};
+use crate::types::{LockSpec, RequestId, TicketEnd, TicketId, Token};
 
 const UNREADABLE: &str = "internal error: a packed run is unreadable";
 

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::cause::Cause;
 use crate::control::Notice;
 use crate::job::days_of_use::DaysOfUse;
-use crate::record::TicketEnd;
-use crate::types::{LockSpec, OutcomeStatus, TicketId, Token};
+use crate::types::{LockSpec, OutcomeStatus, TicketEnd, TicketId, Token};
 
 /// The options of a job. `once` and `sequence` are its *conditions*, which the caller allows only on exclusive,
 /// non-reentrant requests.

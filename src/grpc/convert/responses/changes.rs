@@ -3,8 +3,7 @@
 use prost::Message as _;
 use ticketlock_core::control::Notice;
 use ticketlock_core::output::{KeyEvent, KeyEventKind, Refused};
-use ticketlock_core::record::EndReason;
-use ticketlock_core::types::LostReason;
+use ticketlock_core::types::{EndReason, LostReason};
 use ticketlock_proto::v1;
 
 use super::fields::{FIELD_OVERHEAD_BYTES, address, duration_field, lost, metadata, mode, outcome, permits, timestamp};

@@ -1,9 +1,9 @@
 //! Goal: compaction keeps all records, with their times.
 
 use ticketlock_core::job::{PackedRun, Run};
-use ticketlock_core::record::{ClaimRecord, HolderState, TicketEnd};
+use ticketlock_core::record::{ClaimRecord, HolderState};
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::LockSpec;
+use ticketlock_core::types::{LockSpec, TicketEnd};
 
 use super::super::decode::decode_entry;
 use super::super::entry::StoreIdentity;

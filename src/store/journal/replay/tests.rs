@@ -8,11 +8,10 @@ use futures_util::FutureExt as _;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::{PackedRun, Run, UnrunJob};
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, HoldRecord, HolderState, NumberedRecord, TicketEnd, TicketRecord,
-    TokenUnlock,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, HoldRecord, HolderState, NumberedRecord, TicketRecord, TokenUnlock,
 };
 use ticketlock_core::sharding::ShardCount;
-use ticketlock_core::types::{LockSpec, Mode, Outcome, TicketId, Token};
+use ticketlock_core::types::{LockSpec, Mode, Outcome, TicketEnd, TicketId, Token};
 
 use super::*;
 use crate::store::journal::encode::EncodedChanges;

@@ -9,10 +9,8 @@ use ticketlock_core::control::{
     Freeze, FreezeRecord, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope,
 };
 use ticketlock_core::job::{Correction, Job, PackedRun, Run, UnrunJob};
-use ticketlock_core::record::{
-    Change, EndReason, HolderState, NumberedRecord, Records, Revoke, TicketEnd, TicketRecord, TokenUnlock,
-};
-use ticketlock_core::types::{RefusedReason, RequestId, TicketId, Token};
+use ticketlock_core::record::{Change, HolderState, NumberedRecord, Records, Revoke, TicketRecord, TokenUnlock};
+use ticketlock_core::types::{EndReason, RefusedReason, RequestId, TicketEnd, TicketId, Token};
 
 use super::{acquire, end, outcome, put_ticket, ticket, tickets_in};
 

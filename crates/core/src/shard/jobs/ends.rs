@@ -8,10 +8,9 @@ use crate::command::{LockRequest, Unlock};
 use crate::control::Notice;
 use crate::job::{Interruption, Run, UnrunJob};
 use crate::output::Step;
-use crate::record::{EndReason, TicketEnd};
 use crate::shard::Shard;
 use crate::shard::lock::state::TicketIndex;
-use crate::types::{Outcome, OutcomeStatus, RefusedReason};
+use crate::types::{EndReason, Outcome, OutcomeStatus, RefusedReason, TicketEnd};
 
 impl Shard {
     /// Records the hold that is ending as a run, and returns it. Returns `None` if the ticket is not a job.

@@ -1,14 +1,13 @@
 //! Handles closed streams, and ends the claims of clients that are gone (rules T3, T6, T7, T11).
 
 use crate::output::{Event, Step};
-use crate::record::EndReason;
 use crate::shard::Shard;
 use crate::shard::lock::grant::GrantCause;
 use crate::shard::lock::state::{Claim, Hold, Ticket, TicketIndex};
 use crate::shard::sessions::ack::Ack;
 use crate::types::{
-    DetachCause, KeptBy, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamId, StreamKind,
-    TicketId, Time,
+    DetachCause, EndReason, KeptBy, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamId,
+    StreamKind, TicketId, Time,
 };
 
 impl Shard {

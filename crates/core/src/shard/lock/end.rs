@@ -7,12 +7,11 @@ use crate::cause::Cause;
 use crate::command::{CommandError, Released, Unlock, UnlockReply};
 use crate::job::Interruption;
 use crate::output::{Event, KeyEventKind, Refused, Step};
-use crate::record::{EndReason, TicketEnd};
 use crate::shard::Shard;
 use crate::shard::lock::grant::GrantCause;
 use crate::shard::lock::indexes::timer_heap::Timer;
 use crate::shard::lock::state::{KeyIndex, PendingOutcome, TicketIndex};
-use crate::types::{LostReason, Outcome, OutcomeStatus, RefusedReason};
+use crate::types::{EndReason, LostReason, Outcome, OutcomeStatus, RefusedReason, TicketEnd};
 
 impl Shard {
     /// Releases the claim that the unlock identifies by token or request ID. If the request is still waiting, it is

@@ -4,12 +4,12 @@ use core::time::Duration;
 
 use crate::command::{CommandError, LockRequest};
 use crate::output::{Event, KeyEventKind, Refused, Step};
-use crate::record::{EndReason, HolderState};
+use crate::record::HolderState;
 use crate::shard::Shard;
 use crate::shard::lock::events::push_final_event;
 use crate::shard::lock::grant::GrantCause;
 use crate::shard::lock::state::{Claim, KeyIndex, RememberedEnd, Ticket, TicketIndex, Wait};
-use crate::types::{RefusedReason, TicketId, Time};
+use crate::types::{EndReason, RefusedReason, TicketId, Time};
 
 impl Shard {
     /// Handles a `Lock` request. Returns the ticket that the request's stream is now attached to, or `None` if the

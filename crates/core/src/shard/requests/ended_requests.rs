@@ -8,10 +8,10 @@ use alloc::sync::Arc;
 
 use crate::cause::Cause;
 use crate::output::Step;
-use crate::record::{Change, EndReason, EndRecord};
+use crate::record::{Change, EndRecord};
 use crate::shard::Shard;
 use crate::shard::lock::state::{RememberedEnd, TicketIndex};
-use crate::types::{Time, Token};
+use crate::types::{EndReason, Time, Token};
 
 impl Shard {
     /// Remembers the result for every claim of a hold. Only the first claim's record contains the token.

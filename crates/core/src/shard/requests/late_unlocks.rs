@@ -2,9 +2,8 @@
 
 use crate::command::{Unlock, UnlockReply};
 use crate::output::Step;
-use crate::record::EndReason;
 use crate::shard::Shard;
-use crate::types::{LostReason, RefusedReason, Token};
+use crate::types::{EndReason, LostReason, RefusedReason, Token};
 
 impl Shard {
     /// Handles an unlock without a token. The request may be waiting, may hold the lock, or may have ended.

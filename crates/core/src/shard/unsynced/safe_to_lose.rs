@@ -7,10 +7,10 @@ use core::time::Duration;
 
 use crate::options::LockOptions;
 use crate::output::Step;
-use crate::record::{Change, EndReason, HoldRecord, TicketRecord};
+use crate::record::{Change, HoldRecord, TicketRecord};
 use crate::shard::Shard;
 use crate::shard::lock::state::{Claim, TicketIndex};
-use crate::types::{LockSpec, OnDisconnect, RefusedReason};
+use crate::types::{EndReason, LockSpec, OnDisconnect, RefusedReason};
 
 impl Shard {
     /// Makes the current step wait for fsync, unless changes to this ticket are safe to lose.

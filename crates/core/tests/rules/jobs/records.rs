@@ -6,8 +6,7 @@ use ticketlock_core::Config;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::Command;
 use ticketlock_core::job::Job;
-use ticketlock_core::record::EndReason;
-use ticketlock_core::types::{LockSpec, OutcomeStatus, RefusedReason};
+use ticketlock_core::types::{EndReason, LockSpec, OutcomeStatus, RefusedReason};
 
 use super::{lock, lock_once, once, run, succeed, unlock_of_latest};
 use crate::harness::{ShardHarness, request_id};

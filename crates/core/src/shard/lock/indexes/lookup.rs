@@ -9,11 +9,11 @@ use core::ops::Bound;
 
 use crate::cause::Cause;
 use crate::output::Step;
-use crate::record::{Change, EndRecord, TicketEnd};
+use crate::record::{Change, EndRecord};
 use crate::shard::Shard;
 use crate::shard::lock::indexes::timer_heap::Timer;
 use crate::shard::lock::state::{Hold, Key, KeyIndex, RememberedEnd, Ticket, TicketIndex, UNSORTED_KEYS};
-use crate::types::{LockSpec, Mode, RequestId, TicketId, Token};
+use crate::types::{LockSpec, Mode, RequestId, TicketEnd, TicketId, Token};
 
 /// The key, owner and request ID, which identify a request across retries. A request without an ID cannot be retried,
 /// so lookups never find it.
