@@ -404,7 +404,8 @@ pub struct UnlockRequest {
     /// Ignored for jobs with `LockRequest.once` or `sequence`. If such a job is stopped, send the FAILURE outcome instead.
     #[prost(bool, tag = "8")]
     pub stopped: bool,
-    /// Obsolete. It has the same effect as `outcome_is_default`.
+    /// Records FAILURE instead of `outcome` if the holder is still running: it set `LockRequest.reports_detach`, or appears to
+    /// be connected, and has not handed the lock off with `RenewItem.detach`. Ignored with `outcome_is_default`.
     #[prost(bool, tag = "9")]
     pub outcome_if_detached: bool,
     /// Tells the server whether you stopped early because an operator asked you to release the lock (`RevokeRequested`). If

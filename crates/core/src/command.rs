@@ -137,6 +137,8 @@ pub struct Unlock {
     pub outcome: Outcome,
     /// The application chose no outcome, so a success is not recorded, and a job with conditions fails (G7).
     pub is_outcome_default: bool,
+    /// A chosen outcome is replaced with a failure if the holder has not detached the lock (G7).
+    pub outcome_if_detached: bool,
     /// The client stopped because it reached `max_hold`. The lock counts as lost, but gets no lock delay (G4).
     pub is_max_hold_reached: bool,
     /// The client died or lost the lock, so the request ends as if it had disconnected (T7).

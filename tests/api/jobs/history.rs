@@ -182,9 +182,9 @@ async fn a_job_needs_a_chosen_outcome() {
     assert_eq!(latest_outcome(&site, "other").await, v1::OutcomeStatus::Unspecified);
 }
 
-/// Goal: a caller that relies on the obsolete `outcome_if_detached` cannot record the success of a running job.
+/// Goal: a caller that relies on `outcome_if_detached` cannot record the success of a running job.
 #[tokio::test]
-async fn the_obsolete_guard_records_no_success() {
+async fn the_guard_records_no_success_of_a_running_job() {
     let site = Site::start("");
     let (_stream, grant) = site.acquire(recorded("job", "ann")).await;
     let by_stranger = v1::UnlockRequest {
@@ -192,7 +192,7 @@ async fn the_obsolete_guard_records_no_success() {
         ..unlock_with("job", &grant, Success)
     };
     site.unlock(by_stranger).await;
-    assert_eq!(latest_outcome(&site, "job").await, v1::OutcomeStatus::Unspecified);
+    assert_eq!(latest_outcome(&site, "job").await, v1::OutcomeStatus::Failure);
 }
 
 async fn latest_outcome(site: &Site, key: &str) -> v1::OutcomeStatus {

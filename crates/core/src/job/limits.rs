@@ -18,7 +18,7 @@ pub struct HistoryLimits {
     /// Bound: keys with detailed runs. Keys of jobs with conditions and of other jobs have one such budget each, so that
     /// an import with a key per file cannot evict the runs of plain jobs.
     pub keys_max: usize,
-    /// Bound: detailed runs per key, in addition to its latest success.
+    /// Bound: detailed runs per key, in addition to its latest success and half as many earlier ones with an ID.
     pub runs_per_key_max: usize,
     /// Bound: the IDs of the whole server. Jobs that were admitted before it became full can exceed it.
     pub ids_max: usize,

@@ -22,7 +22,7 @@ struct Budgets {
     /// The keys whose latest run has conditions.
     with_conditions: Budget,
     without_conditions: Budget,
-    /// The keys with more than `runs_per_key_max` runs, apart from their latest success.
+    /// The keys that have an `excess_position`.
     overfull: BTreeSet<Arc<str>>,
 }
 
@@ -175,9 +175,15 @@ fn key_count(budget: &Budget) -> usize {
     budget.values().map(BTreeMap::len).sum()
 }
 
-/// Returns the position of a key's oldest run that is neither recent nor its latest success.
+/// Returns the position of a key's oldest run whose details exceed the limit. Besides the latest runs, a key keeps its
+/// latest success, and the successes with an ID among half as many earlier runs.
 fn excess_position(runs: &[Arc<PackedRun>], limits: HistoryLimits) -> Option<usize> {
-    let old = runs.len().saturating_sub(limits.runs_per_key_max);
+    let first_recent = runs.len().saturating_sub(limits.runs_per_key_max);
+    let first_with_id = first_recent.saturating_sub(limits.runs_per_key_max / 2);
     let latest_success = runs.iter().rposition(|run| run.has_finished_its_work());
-    (0..old).find(|position| Some(*position) != latest_success)
+    (0..first_recent).find(|&position| {
+        let run = &runs[position];
+        let keeps_id = position >= first_with_id && run.is_success && run.head().id.is_some();
+        !keeps_id && Some(position) != latest_success
+    })
 }

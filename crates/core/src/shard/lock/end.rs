@@ -55,6 +55,9 @@ impl Shard {
         step: &mut Step,
     ) -> UnlockReply {
         self.sync_unless_safe_to_lose(index, step);
+        if unlock.outcome_if_detached && !unlock.is_outcome_default {
+            self.fail_if_at_work(index, claim_index, &mut unlock.outcome);
+        }
         let released = Released {
             claims: u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX),
             was_outcome_required: unlock.is_outcome_default && self.drop_default_outcome(index, &mut unlock.outcome),

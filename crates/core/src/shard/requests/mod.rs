@@ -14,6 +14,7 @@
 //!   its lease plus `request_memory`. A holder that sets `reports_detach` is at work until it detaches the lock.
 //! - **G7** An unlock whose outcome the application did not choose records no outcome. If it ends a job with `once` or
 //!   `sequence`, it records a failure.
+//!   A chosen outcome with `outcome_if_detached` becomes a failure if the holder has not detached the lock.
 
 mod ended_requests;
 mod late_unlocks;

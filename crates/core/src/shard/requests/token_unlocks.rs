@@ -10,8 +10,8 @@ use crate::command::{LockRequest, Released, Renew, Unlock, UnlockReply};
 use crate::output::{Event, Refused, Step};
 use crate::record::{HolderState, NumberedRecord, TokenUnlock};
 use crate::shard::Shard;
-use crate::shard::lock::state::TicketIndex;
-use crate::types::{Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
+use crate::shard::lock::state::{Ticket, TicketIndex};
+use crate::types::{OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
 
 impl Shard {
     /// Renews a hold and persists it as detached (C4). A token does not identify a claim, so this detaches all current
@@ -23,6 +23,8 @@ impl Shard {
             claim.holder_state = HolderState::Detached;
         }
         self.mark_dirty(index);
+        // The client will not resend the detach, so it must survive a power loss (S1).
+        self.sync_step(step);
         Some(left)
     }
 
@@ -35,6 +37,14 @@ impl Shard {
             if self.tickets[index].hold.is_some() {
                 self.mark_dirty(index);
             }
+        }
+    }
+
+    /// Turns the outcome into a failure if the claim's client is still at work (G7).
+    pub(crate) fn fail_if_at_work(&self, index: TicketIndex, claim_index: usize, outcome: &mut Outcome) {
+        if self.tickets[index].is_at_work(claim_index) && outcome.status != OutcomeStatus::Failure {
+            outcome.status = OutcomeStatus::Failure;
+            outcome.note = "released by another process while the holder was still running".into();
         }
     }
 
@@ -151,5 +161,30 @@ impl Shard {
             // A plain stream has no message for an unlock. The stream would just close, and the client would retry.
             StreamKind::Plain => Event::Refused(Refused::new(RefusedReason::NotHeld)),
         })
+    }
+}
+
+impl Ticket {
+    fn is_at_work(&self, claim_index: usize) -> bool {
+        match self.claims[claim_index].holder_state {
+            HolderState::AtWork => true,
+            HolderState::Detached => false,
+            HolderState::Unstated => self.seems_at_work(),
+        }
+    }
+
+    /// Guesses whether the holder is at work if its client does not report that. Generated stubs need not report it,
+    /// and a stored record may lack the state.
+    fn seems_at_work(&self) -> bool {
+        // The CLI sets `pid` unless it runs with `--detach`.
+        let is_running_cli = self.spec.metadata.iter().any(|(name, _)| name == "pid");
+        if self.spec.on_disconnect == OnDisconnect::Lease {
+            // The Rust client keeps its session open after detaching a `LEASE` lock, so a connection alone proves
+            // nothing.
+            self.is_connected() && is_running_cli
+        } else {
+            // A disconnected CLI is just reconnecting, whereas an application may have detached the lock and exited.
+            self.is_connected() || is_running_cli
+        }
     }
 }
