@@ -338,9 +338,11 @@ struct Position {
 
 impl Position {
     fn of_run(run: &PackedRun) -> Self {
+        // Earlier releases renumbered a corrected run, so use its token to keep it near its original position.
+        let number = if run.is_corrected { run.token.0 } else { run.number };
         Self {
             unix_seconds: run.unix_seconds,
-            number: run.number,
+            number,
         }
     }
 

@@ -192,7 +192,7 @@ async fn the_guard_records_no_success_of_a_running_job() {
         ..unlock_with("job", &grant, Success)
     };
     site.unlock(by_stranger).await;
-    assert_eq!(latest_outcome(&site, "job").await, v1::OutcomeStatus::Failure);
+    assert_eq!(latest_outcome(&site, "job").await, Failure);
 }
 
 async fn latest_outcome(site: &Site, key: &str) -> v1::OutcomeStatus {
