@@ -49,6 +49,9 @@ use tonic_prost::ProstCodec;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bound: how often a request is retried with a new token. A change of the password also invalidates a token that was
+/// issued a moment ago, for example after a restart of etcd.
+const STALE_RETRIES_MAX: u8 = 3;
 
 /// The error of a failed request.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -359,7 +362,7 @@ impl Client {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let mut is_retry = false;
+        let mut retries_left = STALE_RETRIES_MAX;
         loop {
             let token = self.token().await?;
             let number = self.member_number();
@@ -372,7 +375,7 @@ impl Client {
                 }
                 Err(status) => Err(status),
             };
-            if let Some(response) = self.check_response(number, response, &mut is_retry) {
+            if let Some(response) = self.check_response(number, response, &mut retries_left) {
                 return response.map(tonic::Response::into_inner);
             }
         }
@@ -385,7 +388,7 @@ impl Client {
         O: Message + Default + 'static,
         S: Stream<Item = I> + Send + 'static,
     {
-        let mut is_retry = false;
+        let mut retries_left = STALE_RETRIES_MAX;
         loop {
             let token = self.token().await?;
             let number = self.member_number();
@@ -398,7 +401,7 @@ impl Client {
                 }
                 Err(status) => Err(status),
             };
-            if let Some(response) = self.check_response(number, response, &mut is_retry) {
+            if let Some(response) = self.check_response(number, response, &mut retries_left) {
                 return response.map(tonic::Response::into_inner);
             }
         }
@@ -420,12 +423,12 @@ impl Client {
     }
 
     /// Converts the response to the result of a request. Returns `None` if the request has to be authenticated again
-    /// and retried, which happens at most once.
+    /// and retried.
     fn check_response<T>(
         &self,
         number: usize,
         response: Result<T, Status>,
-        is_retry: &mut bool,
+        retries_left: &mut u8,
     ) -> Option<Result<T, Error>> {
         let Err(status) = &response else {
             return Some(response.map_err(to_error));
@@ -435,8 +438,8 @@ impl Client {
             status.code() == Code::Unauthenticated || matches!(cause, Some(Cause::TokenExpired | Cause::UserMissing));
         // A change of users or roles also fails requests that have no token, because their certificate names the user.
         let is_stale = cause == Some(Cause::AuthChanged) || (needs_token && self.shared.cluster.user.is_some());
-        if is_stale && !*is_retry {
-            *is_retry = true;
+        if is_stale && *retries_left > 0 {
+            *retries_left -= 1;
             self.shared.cluster.set_token(None);
             return None;
         }

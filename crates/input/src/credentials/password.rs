@@ -247,7 +247,7 @@ impl Password {
         Ok(())
     }
 
-    /// Returns a new login, and all distinct candidates in the order in which it tries them.
+    /// Returns a new login, and the candidates in the order in which it tries them.
     fn start_login(&self, order: Order) -> (RunningLogin<'_>, VecDeque<Arc<PasswordBytes>>) {
         let history = self.history();
         let (preferred, start) = match order {
@@ -262,6 +262,10 @@ impl Password {
         }
         let start = start % candidates.len();
         candidates.rotate_left(start);
+        // The database can switch to the file's password after rejecting it, and then rejects the earlier ones too.
+        if order == Order::FileFirst && candidates.back() != Some(&history.current) {
+            candidates.push_back(Arc::clone(&history.current));
+        }
 
         let login = RunningLogin {
             password: self,
@@ -376,6 +380,20 @@ mod tests {
         check(&password, "a", "b a: accepted");
         check(&password, "b", "b: accepted");
         check(&password, "a", "b: rejected");
+    }
+
+    /// Goal: a login succeeds although the database changes its password between two attempts.
+    #[test]
+    fn a_rotation_during_a_login_is_survived() {
+        let (password, file) = load("a");
+        fs::write(&file, "b").expect("written");
+        let valid = RefCell::new("a");
+        let attempt = |bytes: Option<Vec<u8>>| {
+            let is_valid = bytes.as_deref() == Some(valid.replace("b").as_bytes());
+            std::future::ready(is_valid.then_some(()).ok_or(()))
+        };
+        let login = pin!(password.log_in(attempt, |()| true));
+        assert_eq!(login.poll(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())));
     }
 
     /// Goal: if rejections take longer than the caller waits, its next login still succeeds, before and after the
