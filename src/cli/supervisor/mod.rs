@@ -12,6 +12,7 @@
 //! processes in the group of `ticketlock lock`.
 
 pub mod cleanup;
+mod events;
 pub mod ipc;
 mod leftovers;
 pub mod processes;
@@ -20,22 +21,25 @@ mod signal_probe;
 mod start;
 
 use std::collections::HashMap;
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
-use std::{io, thread};
 
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, setpgid, setsid, wait};
+use rustix::process::{Pid, Signal, getpid, kill_process, setpgid, setsid};
 use ticketlock_client::platform::{BootClock, Clock as _};
 
 use super::exit::block_on;
 use super::system::{self, Process, SignalSource};
 use super::{exit, signals};
+use events::{
+    CaughtSignals, Receivers, ReportedSignal, SupervisorEvent, catch_signals, caught_stop_signal, start_child_thread,
+    start_message_thread, start_signal_thread,
+};
 use ipc::{CleanUp, Deadline, Job, Message};
 use leftovers::LeftoverWait;
 use signal_probe::{SENDING_TIME, Witness};
@@ -56,39 +60,6 @@ const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
 const SLOW_CLEAN_UP_TIME: Duration = Duration::from_secs(2);
 /// Two reports of a signal within this interval may refer to the same signal.
 const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
-
-enum SupervisorEvent {
-    /// A child process has exited: the command, the witness, or an adopted orphan.
-    ChildEnded(Pid, WaitStatus),
-    Message(Message, Vec<OwnedFd>),
-    /// The signal thread has determined which processes received this signal.
-    Signal(ReportedSignal, Receivers),
-    /// `ticketlock lock` has exited.
-    ParentExited,
-}
-
-/// A signal that `ticketlock lock` received, or that terminated the command.
-#[derive(Clone, Copy)]
-struct ReportedSignal {
-    signal: Signal,
-    source: SignalSource,
-    /// When the supervisor learned of the signal, on the boot clock.
-    time: Duration,
-}
-
-/// The processes that a signal has reached.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Receivers {
-    /// Only `ticketlock lock`.
-    OnlyParent,
-    /// The process group in which the command was started.
-    Group,
-    /// All processes, as when a service manager stops a service.
-    All,
-}
-
-/// Maps each signal number to a flag that is set when the supervisor receives that signal.
-type CaughtSignals = HashMap<i32, Arc<AtomicBool>>;
 
 /// The supervisor's entry point. Runs the command once `ticketlock lock` has acquired the lock.
 ///
@@ -213,93 +184,6 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
 
     let code = supervisor.run();
     supervisor.finish(code);
-    Ok(())
-}
-
-/// Installs handlers that only record a signal, so that it cannot terminate or suspend the supervisor. Unlike ignored
-/// signals, handlers are not inherited by the command.
-fn catch_signals() -> io::Result<CaughtSignals> {
-    let mut caught = CaughtSignals::new();
-    let others = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE];
-    for signal in signals::FORWARDED.into_iter().chain(others) {
-        if !system::is_ignored(signal) {
-            let flag = caught.entry(signal.as_raw()).or_default();
-            signal_hook::flag::register(signal.as_raw(), Arc::clone(flag))?;
-        }
-    }
-    Ok(caught)
-}
-
-/// Returns a termination signal that the supervisor has received, if any.
-fn caught_stop_signal(caught: &CaughtSignals) -> Option<Signal> {
-    relay::stop_signals().find(|signal| {
-        let flag = caught.get(&signal.as_raw());
-        flag.is_some_and(|flag| flag.load(Ordering::SeqCst))
-    })
-}
-
-/// Starts the signal thread, which determines which processes received a signal. That blocks briefly, so it cannot run
-/// in the event loop. The thread answers each signal sent on the returned channel with a [`SupervisorEvent::Signal`].
-fn start_signal_thread(
-    mut witness: Option<Witness>,
-    caught: CaughtSignals,
-    events: Sender<SupervisorEvent>,
-) -> io::Result<Sender<ReportedSignal>> {
-    let (sender, signals) = channel();
-    thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        for reported in signals {
-            let ReportedSignal { signal, source, time } = reported;
-            let has_reached_group = match &mut witness {
-                Some(witness) => witness.has_received(signal, time),
-                None => false,
-            };
-            // Reset the flag for the next signal.
-            let has_reached_us = match caught.get(&signal.as_raw()) {
-                Some(flag) => flag.swap(false, Ordering::SeqCst),
-                None => false,
-            };
-
-            let receivers = match (has_reached_group, has_reached_us) {
-                _ if source == SignalSource::Terminal => Receivers::Group,
-                (true, true) => Receivers::All,
-                (true, false) => Receivers::Group,
-                (false, _) => Receivers::OnlyParent,
-            };
-            let _ = events.send(SupervisorEvent::Signal(reported, receivers));
-        }
-    })?;
-    Ok(sender)
-}
-
-/// Starts a thread that reports messages from `ticketlock lock`, and its exit.
-fn start_message_thread(socket: UnixStream, events: &Sender<SupervisorEvent>) -> io::Result<()> {
-    let events = events.clone();
-    thread::Builder::new().name("messages".to_owned()).spawn(move || {
-        while let Some((message, files)) = ipc::receive(&socket) {
-            if events.send(SupervisorEvent::Message(message, files)).is_err() {
-                return;
-            }
-        }
-        let _ = events.send(SupervisorEvent::ParentExited);
-    })?;
-    Ok(())
-}
-
-/// Starts a thread that reaps child processes, including adopted orphans, and reports each exit.
-fn start_child_thread(events: Sender<SupervisorEvent>) -> io::Result<()> {
-    thread::Builder::new().name("children".to_owned()).spawn(move || {
-        loop {
-            match wait(WaitOptions::empty()) {
-                Ok(Some((pid, status))) => {
-                    if events.send(SupervisorEvent::ChildEnded(pid, status)).is_err() {
-                        return;
-                    }
-                }
-                Err(rustix::io::Errno::INTR) => {}
-                _ => return,
-            }
-        }
-    })?;
     Ok(())
 }
 
