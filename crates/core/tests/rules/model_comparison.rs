@@ -1,6 +1,7 @@
 //! Applies random operations to a shard and to a simple model of the rules, and compares all replies, events and views.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use ticketlock_core::Config;
@@ -67,8 +68,7 @@ impl Comparison {
             ..Model::default()
         };
         let mut harness = ShardHarness::new(config);
-        // The model knows the owner of every success, which only the details have.
-        harness.set_run_limits(1_000, 1_000);
+        harness.set_run_limits(1_000, 3);
         Self {
             harness,
             model,
@@ -317,23 +317,21 @@ impl Comparison {
     }
 
     fn compare_skips(&self, key: &str) {
-        let skips = self
-            .harness
-            .shard
-            .jobs()
-            .skips()
-            .of_key(key)
-            .iter()
-            .map(|skip| ModelSkip {
-                key: skip.spec.key.clone(),
-                owner: skip.spec.owner.clone(),
-                winner: skip.cause.winner().unwrap().owner.clone(),
-                is_done: matches!(*skip.cause, Cause::Done(_)),
-            });
-        assert_eq!(
-            Vec::from_iter(skips),
-            self.model.latest_skips(key),
-            "the skips of {key}"
-        );
+        let skips = self.harness.shard.jobs().skips().of_key(key);
+        let skips = Vec::from_iter(skips.iter().map(|skip| ModelSkip {
+            key: skip.spec.key.clone(),
+            owner: skip.spec.owner.clone(),
+            winner: skip.cause.winner().unwrap().owner.clone(),
+            is_done: matches!(*skip.cause, Cause::Done(_)),
+        }));
+
+        // A success has no owner once its details are evicted (R7).
+        let mut expected = self.model.latest_skips(key);
+        for (expected, skip) in expected.iter_mut().zip(&skips) {
+            if skip.winner.is_empty() {
+                expected.winner = Arc::default();
+            }
+        }
+        assert_eq!(skips, expected, "the skips of {key}");
     }
 }

@@ -52,10 +52,13 @@ impl StoredRecords {
             Change::PutNumbered(record) => match (self.numbered.insert(record.number(), record.clone()), record) {
                 (None, _) => {}
                 (Some(NumberedRecord::Run(earlier)), NumberedRecord::Run(run)) => {
-                    let is_new_version = run.token == earlier.token && run != earlier;
+                    let is_renewal = run.days > earlier.days;
+                    let is_trimmed =
+                        (earlier.has_details && !run.has_details) || (run.follows_gap && !earlier.follows_gap);
+                    let is_correction = run.is_corrected && run != earlier;
                     assert!(
-                        is_new_version,
-                        "a run may only be overwritten by a changed version of itself"
+                        run.token == earlier.token && (is_renewal || is_trimmed || is_correction),
+                        "a run may only be overwritten on a later day (R7), by an eviction (R1) or by a correction (R5)"
                     );
                 }
                 (Some(earlier), _) => panic!("{earlier:?} was overwritten"),

@@ -92,4 +92,29 @@ proptest! {
             }
         }
     }
+
+    /// Many keys compete for far too little room, and can become idle.
+    #[test]
+    fn the_limits_bound_the_store(operations in proptest::collection::vec(operation(KEYS + 5, 8), 1..300)) {
+        const IDS_MAX: usize = 20;
+        let mut harness = harness_with(|limits| {
+            limits.ids_max = IDS_MAX;
+            limits.idle_seconds = 3 * 24 * 3600;
+        });
+        for operation in operations {
+            match operation {
+                Operation::Request { key, id } => drop(try_job(&mut harness, &key.to_string(), id)),
+                Operation::Forget { key, id } => {
+                    Control::Forget(key.to_string().into(), Forget::Once(id.to_string().into())).run(&mut harness);
+                }
+                Operation::Wait { hours } => harness.wall_clock += DAY / 24 * hours,
+                Operation::Restart => harness.restart(),
+            }
+            harness.trim_history();
+
+            // Besides the IDs, two keys with conditions keep the details of their latest run.
+            let runs = harness.runs().len();
+            prop_assert!(runs <= IDS_MAX + 2, "{runs} runs");
+        }
+    }
 }
