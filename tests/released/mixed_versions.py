@@ -190,6 +190,37 @@ class UpgradeTest(unittest.TestCase):
         stored_jobs.check_runs(standby)
         stored_jobs.check_members(standby)
 
+    def test_older_ids_survive_a_failover_and_its_return(self) -> None:
+        store = self.enterContext(databases.postgres())
+        report = {"key": "report", **stored_extras.JOB}
+
+        def finish(server: Server, ids: range) -> None:
+            for number in ids:
+                stored_extras.finish(
+                    server, api.OUTCOME_STATUS_SUCCESS, once=str(number), **report
+                )
+
+        def fail_over(active: Server, program: Path) -> Server:
+            standby = self.enterContext(Server(program, store))
+            active.process.kill()
+            wait_for("the takeover", lambda: info(standby).active)
+            return standby
+
+        def check_done(server: Server, ids: range) -> None:
+            for number in ids:
+                event = stored_extras.first_event(
+                    server, owner="bob", once=str(number), **report
+                )
+                self.assertEqual(event.refused.reason, api.REFUSED_REASON_ALREADY_DONE)
+
+        first = self.enterContext(Server(self.before, store))
+        wait_for("an active server", lambda: info(first).active)
+        finish(first, range(200))
+        second = fail_over(first, self.after)
+        check_done(second, range(200))
+        finish(second, range(200, 400))
+        check_done(fail_over(second, self.before), range(400))
+
     def test_a_pair_with_equal_access_files_fails_over_and_back(self) -> None:
         digest = hashlib.sha256(b"secret").hexdigest()
         access = self.folder / "access.toml"
