@@ -16,13 +16,12 @@ from stubs import lock_pb2, service_pb2_grpc, session_pb2
 
 from failover.servers import server
 
-FULL_RECORDS = 576_000
+FULL_RECORDS = 1_190_000
 RUNS_PER_KEY = 20
 IDS_PER_KEY = 100
 KEYS_PER_GROUP = 100
 RUNS_PER_MESSAGE = 100
 RUNS_IN_FLIGHT = 800
-# These bring the journal of a full history to about 210 MB.
 OWNER = "cron@worker-17"
 METADATA = {"host": "worker-17", "pid": "271828", "command": "import.sh"}
 
@@ -45,13 +44,11 @@ def fill(binary: Path, store: str, records: int) -> float:
 
 
 def jobs(records: int) -> Iterator[Fields]:
-    """Divides the runs among the three retention quotas, so that FULL_RECORDS nearly fills each at its default."""
-    plain = records * 42 // 100
-    once = records * 19 // 100
+    """With FULL_RECORDS, 10,000 keys each fill the default limits for plain runs and for runs with details, and the IDs reach 99%."""
+    plain = records * 200_000 // FULL_RECORDS
+    once = records - plain
     for key in keys("jobs/plain", plain, RUNS_PER_KEY):
         yield {"key": key, "record_run": True}
-    for key in keys("jobs/sequence", records - plain - once, RUNS_PER_KEY):
-        yield {"key": key, "newest": True}
     for number, key in enumerate(keys("jobs/once", once, IDS_PER_KEY)):
         yield {"key": key, "once": f"file-{number}.csv"}
 
@@ -102,9 +99,6 @@ class Recorder:
 
             request = {"key": fields["key"], "request_id": os.urandom(16)}
             lock = {**fields, **request, "metadata": METADATA}
-            if "newest" in fields:
-                # A retry needs a new number, because a later run of its key may have succeeded.
-                lock["sequence"] = lock_id
             outcome = {"status": lock_pb2.OUTCOME_STATUS_SUCCESS}
             message.calls.add(id=lock_id, lock=lock)
             message.calls.add(id=unlock_id, unlock={**request, "outcome": outcome})
