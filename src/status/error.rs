@@ -254,8 +254,8 @@ fn describe_command_error(error: CommandError) -> ApiError {
         } => {
             let message = format!(
                 "once: the job did not run because the server has no room for its ID: {of_server} of {limit} IDs are \
-                 protected, {of_key} of them for this key. Raise the server's --remembered-ids-max, lower its \
-                 --protect-idle-ids-for, or stop requesting IDs that are done"
+                 protected, {of_key} of them for this key, and keys with many are rejected from 90% on. Raise the \
+                 server's --remembered-ids-max, lower its --protect-idle-ids-for, or stop requesting IDs that are done"
             );
             ApiError::new(ErrorReason::TooManyJobIds, message).with("setting", "remembered-ids-max")
         }

@@ -230,7 +230,7 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(10..=100_000_000), help_heading = "Limits", hide_short_help = true)]
     pub remembered_ids_max: u32,
-    /// How long the job IDs of an unused key stay protected from eviction.
+    /// How long the job IDs of an unused key stay protected from eviction, at least 1d.
     #[arg(
         long,
         env = "TICKETLOCK_PROTECT_IDLE_IDS_FOR",
