@@ -213,6 +213,53 @@ fn the_hotfix_is_the_last_deployment() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_thaw_on_a_terminal_asks_before_older_requests_overwrite_a_hotfix() {
+    let server = ServerProcess::start();
+    // `script` runs the command on a terminal, and answers a question with the end of its own input.
+    let thaw = |scope: &str| {
+        let command = server.command(&[]);
+        let line = format!("'{}' thaw {scope} --owner ann", command.get_program().display());
+        let variables = command.get_envs().filter_map(|(name, value)| Some((name, value?)));
+        let mut script = std::process::Command::new("script");
+        let output = script.args(["-qec", &line, "/dev/null"]).envs(variables).output();
+        String::from_utf8(output.expect("it runs").stdout).expect("text")
+    };
+    freeze(&server, "deploy/");
+    let older = Running::waiting(&server, "deploy/web --owner older", "echo deployed");
+    let hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "echo fixed");
+    check(&server, "promote deploy/web --waiter hotfix --reason login", 0);
+    assert_eq!(hotfix.finish().output, "fixed\n");
+
+    let question = ["deploy/web: hotfix has overtaken 1 older request", "Thaw anyway?"];
+    assert_has(&thaw("deploy/"), &question);
+    check(&server, "freeze --key deploy/web --for 1h --reason fix --owner ann", 0);
+    assert_has(&thaw("deploy/"), &["leaving 1 other freeze"]);
+    assert_has(&thaw("--key deploy/web"), &question);
+    assert_eq!(show(&server, "deploy/web")["waiters"][0]["owner"], "older");
+
+    assert_has(&thaw("--key deploy/web --yes"), &["thawed"]);
+    assert_eq!(older.finish().output, "deployed\n");
+}
+
+#[test]
+fn a_promoted_holder_is_only_revoked_by_its_token() {
+    let server = ServerProcess::start();
+    freeze(&server, "deploy/");
+    let _hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "read line");
+    check(
+        &server,
+        "promote deploy/web --waiter hotfix --reason login --owner bob",
+        0,
+    );
+
+    let option = format!("--token {}", show(&server, "deploy/web")["holders"][0]["fencing_token"]);
+    let refusal = check(&server, "revoke deploy/web --reason stuck", 64);
+    assert_has(&refusal, &["hotfix was promoted by bob (login)", &option]);
+    check(&server, &format!("revoke deploy/web --reason stuck {option}"), 0);
+}
+
 #[test]
 fn a_promotion_names_what_follows_and_offers_to_freeze_the_key() {
     let server = ServerProcess::start();

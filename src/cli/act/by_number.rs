@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{Client, ForceUnlockResult, Holder, LostReason, Outcome, RenewResult, UnlockResult};
+use ticketlock_client::{
+    Client, Error, ForceUnlockResult, Holder, LockInfo, LostReason, Outcome, RenewResult, UnlockResult,
+};
 
 use super::action::{as_operator, confirm, print_result, read_state};
 use crate::cli::args::mix_ups::counterpart;
@@ -218,7 +220,7 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let info = client.get(&args.key).await?;
     let tokens = match args.token {
         Some(token) => vec![token],
-        None => info.holders.iter().map(|holder| holder.fencing_token).collect(),
+        None => tokens_of_all_holders(&info)?,
     };
     let is_truncated = args.token.is_none() && (info.holders.len() as u64) < info.holders_total;
     // Earlier requests only add detail to the message, so failing to read them must not prevent this one.
@@ -279,4 +281,26 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
         (message, 0)
     };
     print_result(args.output, &args.key, &message, &object, code)
+}
+
+/// Returns the fencing tokens of a key's holders. Fails if one was promoted, because a colleague's hotfix may just have
+/// replaced the holder that the operator has seen.
+fn tokens_of_all_holders(lock: &LockInfo) -> Result<Vec<u64>, Error> {
+    for holder in &lock.holders {
+        if let Some(promotion) = lock
+            .promotions
+            .iter()
+            .find(|promotion| promotion.ticket == holder.ticket)
+        {
+            return Err(Error::Argument(printable(&format!(
+                "--token: nothing was changed because the holder {} was promoted by {} ({}). To revoke its lock, add \
+                 --token {}",
+                holder.owner,
+                or_operator(&promotion.by),
+                promotion.reason,
+                holder.fencing_token
+            ))));
+        }
+    }
+    Ok(lock.holders.iter().map(|holder| holder.fencing_token).collect())
 }

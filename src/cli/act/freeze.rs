@@ -1,6 +1,6 @@
 //! The subcommands `freeze`, `thaw` and `freezes`.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
@@ -9,14 +9,14 @@ use serde_json::json;
 use ticketlock::internals::config::values::parse_positive;
 use ticketlock_client::{Client, FreezeScope, Thawed};
 
-use super::action::print_result;
+use super::action::{confirm, print_result};
 use super::partitions::{PartitionArgs, PartitionResults};
-use super::{followers, freeze_report};
+use super::{followers, freeze_report, overtaken};
 use crate::cli::args::connection::ServerArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::local_time::{local_text, now, parse_time};
-use crate::cli::client::connect_without_owner;
+use crate::cli::client::{connect, connect_without_owner};
 use crate::cli::exit;
 use crate::cli::output::json::{detailed_info_json, freeze_json};
 use crate::cli::output::{
@@ -135,6 +135,7 @@ pub struct FreezeArgs {
     after_help = "Without --id, the command lifts your only freeze of exactly these keys. If you have none or \
     several, it changes nothing and lists the candidates. A freeze is yours if it was set with the same --owner, so \
     scripts that freeze and thaw on different hosts must pass that option.\n\n\
+    On a terminal, the command asks for confirmation if it would let older requests overwrite a promoted one.\n\n\
     Exit status: 0 thawed (other freezes may remain), 64 an ID is required, 75 there is no such freeze, 69 server or \
     partition unavailable."
 )]
@@ -147,6 +148,9 @@ pub struct ThawArgs {
     /// Reason to record in the audit log.
     #[arg(long, default_value = "")]
     reason: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
     /// Output format.
     #[arg(short, long, default_value = "table")]
     output: Format,
@@ -208,6 +212,10 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
 
 pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
+    if !args.yes && std::io::stdin().is_terminal() && !confirm_thaw(&args.target, &scope).await? {
+        return Ok(ExitCode::FAILURE);
+    }
+
     let act = async |client: &Client| match &args.id {
         Some(id) => client.thaw_by_id(&scope, id, &args.reason, client.owner()).await,
         None => client.thaw(&scope, &args.reason, client.owner()).await,
@@ -248,6 +256,19 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         report_queues(&thawed);
     }
     Ok(code)
+}
+
+/// Asks for confirmation if the thaw would let older requests overwrite a hotfix. An operator who may not inspect the
+/// keys is not asked.
+async fn confirm_thaw(target: &PartitionArgs, scope: &FreezeScope) -> anyhow::Result<bool> {
+    let risks = match connect(&target.connection).await {
+        Ok(client) => overtaken::describe(&client, scope).await.unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+    for risk in &risks {
+        print_message(&printable(risk));
+    }
+    Ok(risks.is_empty() || confirm("To keep a hotfix, cancel those requests or freeze the key. Thaw anyway?")?)
 }
 
 /// Adds the result from another partition.

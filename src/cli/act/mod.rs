@@ -11,6 +11,7 @@ pub mod forget_server;
 pub mod freeze;
 mod freeze_report;
 pub mod hold;
+mod overtaken;
 pub mod partitions;
 pub mod pool;
 pub mod queue;

@@ -509,7 +509,8 @@ pub struct ForceUnlockArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit status: 0 release requested, 75 the lock is not held, 69 server unavailable.\n\
+    after_help = "Exit status: 0 release requested, 75 the lock is not held, 64 a promoted holder needs --token, 69 server \
+    unavailable.\n\
     `ticketlock lock` terminates its command shortly before the deadline. With --revoke-signal, it also forwards the \
     request immediately."
 )]

@@ -158,7 +158,7 @@ fn describe_run(past: &PastEvent) -> String {
     parts.join(" ")
 }
 
-fn is_successful_run(past: &PastEvent) -> bool {
+pub fn is_successful_run(past: &PastEvent) -> bool {
     let Some(EventEnd::Released(outcome)) = &past.event.end else {
         return false;
     };
