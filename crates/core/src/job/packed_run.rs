@@ -4,6 +4,7 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::hint::black_box;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,7 @@ use crate::job::types::{Correction, Job, Run};
 use crate::types::{LockSpec, RequestId, TicketEnd, TicketId, Token};
 
 const UNREADABLE: &str = "internal error: a packed run is unreadable";
+const PREFETCHED_RUNS: usize = 64;
 
 /// A [`Run`] whose fields of variable size are packed into one allocation. That encoding is never persisted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +145,17 @@ impl PackedRun {
     #[must_use]
     pub fn key(&self) -> &str {
         postcard::from_bytes(&self.bytes).expect(UNREADABLE)
+    }
+
+    /// Iterates over runs that are scattered in memory. Their cache misses dominate a failover with a full history, so
+    /// each batch is first read in a tight loop, in which the CPU overlaps the misses.
+    pub(crate) fn prefetched(runs: &[Arc<Self>]) -> impl Iterator<Item = &Arc<Self>> {
+        let prefetch = |batch: &&[Arc<Self>]| {
+            for run in *batch {
+                black_box((run.number, run.is_cleared, run.bytes.first().copied()));
+            }
+        };
+        runs.chunks(PREFETCHED_RUNS).inspect(prefetch).flatten()
     }
 
     /// Returns the size of the packed fields, which include all texts.

@@ -16,7 +16,9 @@ use hashbrown::HashTable;
 use slab::Slab;
 
 use crate::config::Config;
-use crate::job::{DaysOfUse, Eviction, ForgottenId, HistoryLimits, IdCounts, PackedRun, ShardCensus, short_time};
+use crate::job::{
+    DaysOfUse, Eviction, ForgottenId, HistoryLimits, IdCounts, PackedRun, RunHead, ShardCensus, short_time,
+};
 use crate::shard::lock::indexes::hash_index::HashIndex;
 use crate::types::Token;
 
@@ -92,7 +94,7 @@ impl IdIndex {
             totals: Totals::default(),
         };
         let mut unneeded = Vec::new();
-        for run in runs.iter().filter(|run| run.is_binding()) {
+        for run in PackedRun::prefetched(runs).filter(|run| run.is_binding()) {
             let slot = index.find_key(run.key()).unwrap_or_else(|| index.add_key(run));
             unneeded.extend(index.add(slot, Arc::clone(run)));
         }
@@ -115,7 +117,7 @@ impl IdIndex {
     /// Returns the entry that is a version of this run.
     pub(super) fn version_of(&self, run: &PackedRun) -> Option<&Arc<PackedRun>> {
         let head = run.head();
-        let (_, entry) = self.by_id.find(self.hash_of(run), |(_, entry)| {
+        let (_, entry) = self.by_id.find(self.hash_of(&head), |(_, entry)| {
             entry.token == run.token && entry.key() == head.key
         })?;
         Some(entry)
@@ -255,8 +257,7 @@ impl IdIndex {
         Some(&self.keys[self.find_key(key)?])
     }
 
-    fn hash_of(&self, run: &PackedRun) -> u64 {
-        let head = run.head();
+    fn hash_of(&self, head: &RunHead<'_>) -> u64 {
         self.hasher.hash_one((head.key, head.id))
     }
 
@@ -285,15 +286,16 @@ impl IdIndex {
 
     /// Implements `put` for a key that is not counted.
     fn add(&mut self, slot: Slot, run: Arc<PackedRun>) -> Option<Arc<PackedRun>> {
-        let hash = self.hash_of(&run);
+        let head = run.head();
+        let hash = self.hash_of(&head);
         self.by_id
             .insert_unique(hash, (hash, Arc::clone(&run)), |(hash, _)| *hash);
-        if run.days > self.keys[slot].days && run.head().id.is_some() {
+        if run.days > self.keys[slot].days && head.id.is_some() {
             self.set_days(slot, run.days);
         }
 
         let ids = &mut self.keys[slot];
-        ids.with_id += u32::from(run.has_id());
+        ids.with_id += u32::from(head.id.is_some() && !run.is_cleared);
         ids.note_use(short_time(run.unix_seconds), self.clock);
         if run.days != DaysOfUse::default() {
             ids.note_use(run.days.clock, self.clock);
@@ -302,8 +304,8 @@ impl IdIndex {
             ids.latest = Arc::clone(&run);
         }
 
-        let rank = run.sequence_rank();
-        let is_highest = rank.is_some() && rank > ids.highest.as_ref().and_then(|run| run.sequence_rank());
+        let highest_rank = || ids.highest.as_ref().and_then(|run| run.sequence_rank());
+        let is_highest = head.sequence.is_some() && run.sequence_rank() > highest_rank();
         let lower = if is_highest { ids.highest.replace(run)? } else { run };
         if lower.head().id.is_none() && !lower.is_corrected {
             self.remove(slot, &lower);
@@ -318,7 +320,7 @@ impl IdIndex {
 
     /// Removes an entry of a key that is not counted.
     fn remove(&mut self, slot: Slot, run: &Arc<PackedRun>) {
-        let hash = self.hash_of(run);
+        let hash = self.hash_of(&run.head());
         if let Ok(entry) = self.by_id.find_entry(hash, |(_, entry)| Arc::ptr_eq(entry, run)) {
             entry.remove();
         }

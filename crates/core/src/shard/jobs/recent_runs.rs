@@ -34,7 +34,7 @@ impl RecentRuns {
     /// Keeps the runs with details, which can be in any order.
     pub(super) fn restore(limits: HistoryLimits, runs: &[Arc<PackedRun>]) -> Self {
         let mut by_key: BTreeMap<Arc<str>, Vec<Arc<PackedRun>>> = BTreeMap::new();
-        for run in runs.iter().filter(|run| run.has_details) {
+        for run in PackedRun::prefetched(runs).filter(|run| run.has_details) {
             match by_key.get_mut(run.key()) {
                 Some(of_key) => of_key.push(Arc::clone(run)),
                 None => drop(by_key.insert(run.key().into(), Vec::from([Arc::clone(run)]))),
