@@ -59,7 +59,7 @@
 #   test-portable    Runs the CLI tests on Linux with the process and signal handling code for macOS.
 #   test-conversion  Builds 0.1.0, and converts its store while a client holds a lock. Requires the Git history.
 #   test-dockerfile  Builds the container image from source with Podman's defaults, and tests it.
-#   abuse            Attacks a server in fourteen ways, and checks that well-behaved clients are unaffected.
+#   abuse            Attacks a server in fifteen ways, and checks that well-behaved clients are unaffected.
 #   soak             Runs a server under mixed load for an hour, then has one client hold 10,000 locks for twenty minutes.
 #   test-repeated    Repeats the concurrent and timing-dependent tests to find flaky ones. ARGUMENTS=--help lists the options.
 #   defects          Injects deliberate bugs, and checks that the tests catch each one. ARGUMENTS=--help lists the options.

@@ -165,8 +165,9 @@ def run(name, program, folder, with_tokens):
     }
     # Locks that need no connection stay after the attack, and so do the results of ended requests.
     kept_max = {"holds": 256, "lost_locks": 96}.get(name, 64)
-    # Each of its 400 connections may keep about 1 MiB of requests and responses.
-    memory_max = 512 if name == "unread_requests" else 256
+    # With unread_requests, each of 400 connections may keep about 1 MiB of requests and responses. With open_calls, each of 100 may
+    # keep 256 calls of 10 KiB, and the address another 10,000.
+    memory_max = {"unread_requests": 512, "open_calls": 400}.get(name, 256)
     # docs/reference/access.md describes these two exceptions.
     p99_max = 1000 if name in ("holds", "absent_waiters") else max(3 * usual_p99, 50)
     limits = {

@@ -38,6 +38,8 @@ const REFUSED_MAX: usize = 32;
 /// The bytes that a connection reads before other connections get their turn. The HTTP/2 library would otherwise start
 /// all the thousands of calls that have arrived, which delays other clients' renewals.
 const TURN_BYTES: usize = 16 * 1024;
+/// Replaces `TURN_BYTES` for a client that has too many calls. Rejecting them takes time too.
+const THROTTLED_TURN_BYTES: usize = 1024;
 
 /// The open connections of a server.
 pub struct Connections {
@@ -114,6 +116,7 @@ pub struct Connection {
     handshake: AtomicUsize,
     /// How many more bytes the connection may read in its current turn. Unlimited before its first one.
     turn_bytes_left: AtomicUsize,
+    is_throttled: AtomicBool,
     /// Time of the last incoming data, in nanoseconds of the server's clock.
     last_read_ns: AtomicU64,
     /// The client has closed or reset the connection.
@@ -302,6 +305,7 @@ impl Connection {
             exceeded: None,
             handshake: AtomicUsize::new(0),
             turn_bytes_left: AtomicUsize::new(usize::MAX),
+            is_throttled: AtomicBool::new(false),
             address: peer.to_string().into(),
             last_read_ns: AtomicU64::new(clock.now().0),
             is_closed_by_client: AtomicBool::new(false),
@@ -329,7 +333,14 @@ impl Connection {
 
     /// Call this before each poll of the future that serves this connection.
     pub(in crate::grpc) fn start_turn(&self) {
-        self.turn_bytes_left.store(TURN_BYTES, Ordering::Relaxed);
+        let is_throttled = self.is_throttled.load(Ordering::Relaxed);
+        let bytes = if is_throttled { THROTTLED_TURN_BYTES } else { TURN_BYTES };
+        self.turn_bytes_left.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Shortens this connection's turns for as long as it stays open.
+    pub(super) fn throttle(&self) {
+        self.is_throttled.store(true, Ordering::Relaxed);
     }
 
     /// Makes the server close this connection gracefully, with GOAWAY on HTTP/2.
@@ -500,7 +511,18 @@ impl AsyncRead for TrackedIo {
         let filled = buffer.filled().len();
         let room = buffer.remaining();
 
-        match Pin::new(&mut this.inner).poll_read(context, buffer) {
+        let socket = Pin::new(&mut this.inner);
+        let read = if connection.is_throttled.load(Ordering::Relaxed) {
+            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room.min(bytes_left)));
+            let read = socket.poll_read(context, &mut part);
+            let length = part.filled().len();
+            buffer.advance(length);
+            read
+        } else {
+            socket.poll_read(context, buffer)
+        };
+
+        match read {
             Poll::Ready(Ok(())) => {
                 let received = buffer.filled().len() - filled;
                 let bytes_left = bytes_left.saturating_sub(received);

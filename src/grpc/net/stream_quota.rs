@@ -66,6 +66,7 @@ impl CallPermit {
                 connection.ask_to_reconnect();
             }
             if used.address_total > limit {
+                connection.throttle();
                 return Err(ApiError::new(ErrorReason::Overloaded, text).with("limit", limit));
             }
             Ok(used)
