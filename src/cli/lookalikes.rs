@@ -55,10 +55,21 @@ pub fn job_id_mistake(id: &str) -> Option<String> {
         ));
     }
 
-    (has_shell_syntax(id) || has_date_format(id)).then(|| {
+    (has_shell_syntax(id) || has_date_format(id) || is_placeholder(id)).then(|| {
         "this ID looks like an unexpanded template, so the job would be skipped forever after its first success; \
          check the quoting, or use --every day to run it once a day"
             .to_owned()
+    })
+}
+
+/// Returns true for `{today}`, but not for a GUID in braces.
+fn is_placeholder(text: &str) -> bool {
+    let name = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    name.is_some_and(|name| {
+        name.starts_with(|letter: char| !letter.is_ascii_digit())
+            && name
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
     })
 }
 

@@ -125,7 +125,7 @@ fn an_id_that_would_never_change_is_rejected() {
         "report-$DATE.csv",
         "{{ ds }}",
     ];
-    let formats = ["report-%F", "%Y%m%d", "date +%s", "%FT%H"];
+    let formats = ["report-%F", "%Y%m%d", "date +%s", "%FT%H", "{today}"];
     let periods = ["day", "Week", "day@23:00", "daily"];
     for id in [&templates[..], &formats, &periods].concat() {
         let output = server.run(&["lock", "k", "--once", id, "--", "echo", "ran"]);
