@@ -235,6 +235,7 @@ fn a_thaw_on_a_terminal_asks_before_older_requests_overwrite_a_hotfix() {
     let question = ["deploy/web: hotfix has overtaken 1 older request", "Thaw anyway?"];
     assert_has(&thaw("deploy/"), &question);
     check(&server, "freeze --key deploy/web --for 1h --reason fix --owner ann", 0);
+    assert_has(&thaw("--key deploy/web"), &question);
     assert_has(&thaw("deploy/"), &["leaving 1 other freeze"]);
     assert_has(&thaw("--key deploy/web"), &question);
     assert_eq!(show(&server, "deploy/web")["waiters"][0]["owner"], "older");

@@ -293,7 +293,7 @@ fn tokens_of_all_holders(lock: &LockInfo) -> Result<Vec<u64>, Error> {
             .find(|promotion| promotion.ticket == holder.ticket)
         {
             return Err(Error::Argument(printable(&format!(
-                "--token: nothing was changed because the holder {} was promoted by {} ({}). To revoke its lock, add \
+                "nothing was changed because the holder {} was promoted by {} ({}). To revoke its lock, add \
                  --token {}",
                 holder.owner,
                 or_operator(&promotion.by),

@@ -213,6 +213,7 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
 pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
     if !args.yes && std::io::stdin().is_terminal() && !confirm_thaw(&args.target, &scope).await? {
+        print_message("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }
 

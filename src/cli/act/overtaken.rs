@@ -8,7 +8,7 @@ use crate::cli::output::{counted, shown_key};
 /// Bound: the keys with waiters that are checked, at three calls each.
 const KEYS_MAX: usize = 100;
 
-/// Returns one sentence for each key in `scope` that has such waiters, and no second freeze to stop them.
+/// Returns one sentence for each key in `scope` that has such waiters, unless a second freeze protects the hotfix.
 pub async fn describe(client: &Client, scope: &FreezeScope) -> Result<Vec<String>, Error> {
     let keys = match scope {
         FreezeScope::Key(key) => vec![key.clone()],
@@ -22,11 +22,13 @@ pub async fn describe(client: &Client, scope: &FreezeScope) -> Result<Vec<String
     let mut sentences = Vec::new();
     for key in &keys {
         let (freezes, _) = client.freezes(key).await?;
-        let covering = freezes.iter().filter(|freeze| match &freeze.scope {
-            FreezeScope::Key(frozen) => frozen == key,
-            prefix => key.starts_with(prefix.text()),
+        // A hotfix has a freeze of its exact key, so one of a prefix does not stand in for that.
+        let protecting = freezes.iter().filter(|freeze| match (&freeze.scope, scope) {
+            (FreezeScope::Key(frozen), _) => frozen == key,
+            (_, FreezeScope::Key(_)) => false,
+            (prefix, _) => key.starts_with(prefix.text()),
         });
-        if covering.count() != 1 {
+        if !protecting.map(|freeze| &freeze.scope).eq([scope]) {
             continue;
         }
 
@@ -37,7 +39,7 @@ pub async fn describe(client: &Client, scope: &FreezeScope) -> Result<Vec<String
         let overtaken = lock.waiters.iter().filter(|waiter| waiter.ticket < ticket).count();
         if overtaken > 0 {
             sentences.push(format!(
-                "{}: {owner} has overtaken {}, which would now run and could overwrite it",
+                "{}: {owner} has overtaken {}, which would run after it and could overwrite it",
                 shown_key(key),
                 counted(overtaken as u64, "older request")
             ));

@@ -518,7 +518,8 @@ pub struct RevokeArgs {
     /// Lock key.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     pub key: String,
-    /// Ask only the holder with this fencing token, as printed by `show`. Default: all holders of the key.
+    /// Ask only the holder with this fencing token, as printed by `show`. Default: all holders of the key, unless an
+    /// operator has promoted one.
     #[arg(long)]
     pub token: Option<u64>,
     /// How long the holders have to release the lock. An earlier deadline from a previous request stays in effect.
