@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use crate::cause::{Cause, Miss};
 use crate::command::{LockRequest, Unlock};
 use crate::control::Notice;
-use crate::job::{Interruption, Run, UnrunJob};
+use crate::job::{Interruption, Job, Run, UnrunJob};
 use crate::output::Step;
 use crate::shard::Shard;
 use crate::shard::lock::state::TicketIndex;
@@ -22,8 +22,21 @@ impl Shard {
         interruption: Interruption,
         step: &mut Step,
     ) -> Option<Arc<Run>> {
+        let job = self.tickets[index].job.clone()?;
+        Some(self.record_run_of(job, index, end, interruption, step))
+    }
+
+    // Out of line, so that a plain lock does not pay for this function's stack frame.
+    #[inline(never)]
+    fn record_run_of(
+        &mut self,
+        job: Arc<Job>,
+        index: TicketIndex,
+        end: &TicketEnd,
+        interruption: Interruption,
+        step: &mut Step,
+    ) -> Arc<Run> {
         let ticket = &self.tickets[index];
-        let job = ticket.job.clone()?;
         let hold = ticket.hold();
         let run = Run {
             ticket: ticket.id,
@@ -38,7 +51,7 @@ impl Shard {
         if run.is_success() && run.job.has_conditions() {
             self.dismiss_waiters_after(&run.job, self.tickets[index].key, step.now);
         }
-        Some(Arc::new(run))
+        Arc::new(run)
     }
 
     /// Records a job whose ticket ends without a run: as a skip if another request or run made it unnecessary, and

@@ -23,9 +23,20 @@ impl Shard {
         request: &LockRequest,
         step: &mut Step,
     ) -> Result<Option<Refused>, CommandError> {
-        let Some(job) = &request.options.job else {
-            return Ok(None);
-        };
+        match &request.options.job {
+            Some(job) => self.check_new_job(request, job, step),
+            None => Ok(None),
+        }
+    }
+
+    // Out of line, so that a plain lock does not pay for this function's stack frame.
+    #[inline(never)]
+    fn check_new_job(
+        &mut self,
+        request: &LockRequest,
+        job: &Arc<Job>,
+        step: &mut Step,
+    ) -> Result<Option<Refused>, CommandError> {
         let rival = self.find_higher_sequence(&request.spec.key, job);
         let cause = self.jobs.admit(request, job, rival, &mut self.counter, step)?;
         Ok(cause.map(|cause| Refused::because(RefusedReason::Skipped, Some(cause))))
