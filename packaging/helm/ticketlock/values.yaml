@@ -106,8 +106,7 @@ resources:
   requests:
     cpu: 100m
     # Each server, including a standby, keeps all locks and the job history in memory. A history at its default limits
-    # needs up to 1.4 GB, so raise this if you run many jobs.
-    # Enough for a full job history with the default limits.
+    # needs about 620 MiB, and more with long keys or much metadata.
     memory: 768Mi
 # If your cluster assigns UIDs and GIDs, as OpenShift does, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
