@@ -150,6 +150,35 @@ class ExitTest(ProgramTest):
         done = run(*self.command(program), env=self.environment)
         self.assertEqual(done.stdout, "None\n", done.stderr)
 
+    def test_close_releases_no_lock_while_the_exit_waits_for_a_thread(self) -> None:
+        program = """
+            import os, signal
+            stack, closed = contextlib.ExitStack(), threading.Event()
+            stack.enter_context(client.lock("k"))
+            signal.signal(signal.SIGTERM, lambda *_: (client.close(), closed.set()))
+            def work():
+                threading.main_thread().join()
+                while not closed.wait(0.1):
+                    os.kill(os.getpid(), signal.SIGTERM)
+                print(ticketlock.Client().try_lock("k"))
+            threading.Thread(target=work).start()
+        """
+        done = run(*self.command(program), env=self.environment)
+        self.assertEqual(done.stdout, "None\n", done.stderr)
+
+    def test_close_at_exit_keeps_the_lock_of_the_handlers_own_block(self) -> None:
+        program = """
+            other = ticketlock.Client()
+            other.get("k"), client.get("k")
+            def clean_up():
+                with client.lock("k"):
+                    client.close()
+                    print(other.try_lock("k"))
+            atexit.register(clean_up)
+        """
+        done = run(*self.command(program), env=self.environment)
+        self.assertEqual(done.stdout, "None\n", done.stderr)
+
     def check_exit_in_outage(self, program: str) -> None:
         """The program must leave its block without a server, and still release `k`."""
         store = f"file:{self.enterContext(tempfile.TemporaryDirectory())}/store"
@@ -192,6 +221,23 @@ class ExitTest(ProgramTest):
                 except KeyboardInterrupt:
                     print("left", flush=True)
             """)
+
+    def test_asyncio_run_waits_for_an_unlock_that_it_interrupts(self) -> None:
+        self.check_exit_in_outage("""
+            async def work(is_leaving):
+                try:
+                    async with aio.lock("k", ttl=600):
+                        print("held", flush=True)
+                        await asyncio.to_thread(sys.stdin.read)
+                        is_leaving.set()
+                finally:
+                    print("left", flush=True)
+            async def main():
+                is_leaving = asyncio.Event()
+                task = asyncio.create_task(work(is_leaving))
+                await is_leaving.wait()
+            asyncio.run(main())
+        """)
 
     def test_asyncio_run_waits_for_the_unlock_of_a_task_that_it_cancels(self) -> None:
         self.check_exit_in_outage("""

@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from ticketlock._inheritance import Uninherited
+from ticketlock._process import is_exiting
 from ticketlock._ticket import Ticket
 from ticketlock.errors import LockLost
 lazy from ticketlock._lock import Claim, Hold
@@ -43,6 +44,7 @@ def enter_block(claim: Claim) -> None:
     # Bound: an `ExitStack` can enter thousands of blocks, and each copies the tuple.
     _blocks.set((*enclosing_blocks()[-ENCLOSING_KEYS_MAX:], claim))
     claim.is_in_block = True
+    claim.was_entered_at_exit = is_exiting()
 
 
 def enclosing_blocks() -> list[Claim]:

@@ -138,6 +138,7 @@ class Claim:
         "loss",
         "reason",
         "is_in_block",
+        "was_entered_at_exit",
         "is_given_back",
         "has_reported_success",
         "lost_claims",
@@ -164,6 +165,7 @@ class Claim:
         self.reason: LockLost | None = None
         # Whether the application is inside the lock's `with` block or callback.
         self.is_in_block = False
+        self.was_entered_at_exit = False
         # Whether the application has called `unlock`, successfully or not, or has
         # cancelled the request.
         self.is_given_back = False
@@ -433,6 +435,8 @@ class Claim:
         if self.has_ended or not self.hold:
             done(None)
         else:
+            if self._unlocking:
+                self.delay_exit()
             self.unlock(None, lambda _: done(None))
 
     def withdraw_soon(self) -> None:

@@ -44,7 +44,10 @@ def new_id() -> bytes:
 def is_exiting() -> bool:
     """True in an `atexit` handler, after which the main thread's code never continues."""
     main = threading.main_thread()
-    return threading.current_thread() is main and not main.is_alive()
+    if threading.current_thread() is not main or main.is_alive():
+        return False
+    # Before those handlers, the interpreter waits for threads, and still handles signals.
+    return not any(it.is_alive() and not it.daemon for it in threading.enumerate())
 
 
 def _count_fork() -> None:

@@ -311,9 +311,9 @@ class Client:
         runtime = self._runtime()
         blocks = _callers.enclosing_blocks()
         if _process.is_exiting():
-            # These blocks will never exit, so release their locks like any other.
+            # Blocks from before the exit will never end, so release their locks too.
             for claim in blocks:
-                if claim.sessions is runtime.sessions:
+                if claim.sessions is runtime.sessions and not claim.was_entered_at_exit:
                     claim.is_in_block = False
 
         # `RuntimeError` means that the client is already closed.
