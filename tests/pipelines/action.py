@@ -463,6 +463,7 @@ class ModelTest(cases.SignalCases, ActionCases):
             ("once", "`date`"),
             ("once", "${TODAY}"),
             ("once", "$GITHUB_SHA"),
+            ("once", "$UNSET_RELEASE_ID"),
             ("once", "{{ github.sha }}"),
             ("once", "report-%Y-%m-%d"),
             ("once", "day"),

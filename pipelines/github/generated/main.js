@@ -335,10 +335,10 @@ function jobId() {
     );
   }
   rejectShellSyntax("once", text);
-  if (isPeriod(text)) {
+  if (isPeriod(text) || /^\$[A-Z_][A-Z0-9_]*$/.test(text)) {
     throw invalid(
       "once",
-      `the job ID "${text}" never changes, so the job would be skipped forever after its first success; compute the date in an earlier step, and pass that step's output`
+      `the job ID "${text}" never changes, so the job would be skipped forever after its first success; compute the ID in an earlier step, and pass that step's output`
     );
   }
   return text;
