@@ -53,6 +53,24 @@ fn a_hold_waits_for_longer_than_its_duration_and_counts_it_from_the_grant() {
 }
 
 #[test]
+fn a_waiting_hold_keeps_a_colleagues_extension() {
+    let server = ServerProcess::start();
+    let token = check(&server, "lock k --detach --ttl 1h --owner job", 0);
+    let (hold, _) = waiting_hold(&server, "--for 10m");
+    let ticket = show(&server, "k")["waiters"][0]["ticket"].take();
+    check(
+        &server,
+        &format!("extend k --ticket {ticket} --for 3d --reason restore --owner bob"),
+        0,
+    );
+    let extended = show(&server, "k")["waiters"][0]["metadata"].take();
+
+    check(&server, &format!("unlock k --token {}", token.trim()), 0);
+    assert_eq!(time_of(&result_of(hold, 0)["until"]), time_of(&extended["until"]));
+    assert_eq!(show(&server, "k")["holders"][0]["metadata"], extended);
+}
+
+#[test]
 fn a_waiting_reservation_survives_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = format!("file:{}", folder.path().display());

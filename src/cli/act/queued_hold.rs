@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::action::as_operator;
 use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::args::local_time::{now, parse_time};
 use crate::cli::client::{RETRY_PAUSE, connect};
 use crate::cli::output::{
     commands, describe_freeze, describe_holders, describe_obstacle, print_message, printable, shown_key,
@@ -51,16 +52,19 @@ impl QueuedHold<'_> {
         loop {
             let info = reader.get(self.key).await.map_err(explain_denied_read)?;
             if self.is_held(&reader, &info).await? {
-                return self.extend(self.duration).await;
+                return self.extend(self.duration, &info).await;
             }
-            let is_queue_complete = info.waiters.len() as u64 == info.waiters_total;
-            if is_queue_complete && info.waiters.iter().all(|waiter| waiter.ticket != self.ticket) {
-                return Ok(None);
+            if info.waiters.iter().all(|waiter| waiter.ticket != self.ticket) {
+                if info.waiters.len() as u64 == info.waiters_total {
+                    return Ok(None);
+                }
+                // The queue is too long to list, so only an extension reveals that the request was cancelled.
+                progress.extend_at = progress.extend_at.min(BootClock.now() + EXTENSION_MIN / 2);
             }
 
             if BootClock.now() >= progress.extend_at {
                 let extension = self.duration.max(EXTENSION_MIN);
-                if self.extend(extension).await?.is_none() {
+                if self.extend(extension, &info).await?.is_none() {
                     return Ok(None);
                 }
                 progress.extend_at = BootClock.now() + extension / 2;
@@ -86,13 +90,28 @@ impl QueuedHold<'_> {
         Ok(!members_of(reader, self.key, self.ticket).await?.is_empty())
     }
 
-    async fn extend(&self, duration: Duration) -> anyhow::Result<Option<SystemTime>> {
+    /// Makes the hold expire after `duration`, unless a colleague has extended it beyond that. Returns its expiry.
+    async fn extend(&self, duration: Duration, info: &LockInfo) -> anyhow::Result<Option<SystemTime>> {
+        if let Some(until) = self.end_set_by_colleague(info)
+            && until > now() + duration
+        {
+            return Ok(Some(until));
+        }
+
         let extended = as_operator(self.connection, async |client| {
             client
                 .extend_hold(self.key, Some(self.ticket), duration, self.reason, client.owner())
                 .await
         });
         Ok(extended.await?.map(|extended| extended.until))
+    }
+
+    fn end_set_by_colleague(&self, info: &LockInfo) -> Option<SystemTime> {
+        let holders = info.holders.iter().map(|holder| (holder.ticket, &holder.metadata));
+        let waiters = info.waiters.iter().map(|waiter| (waiter.ticket, &waiter.metadata));
+        let (_, metadata) = holders.chain(waiters).find(|(ticket, _)| *ticket == self.ticket)?;
+        let until = metadata.get("until").filter(|_| metadata.contains_key("extended_by"))?;
+        parse_time(until).ok()
     }
 
     /// Removes the request from the queue, or releases it if it has just been granted. If that fails, tells the
