@@ -342,6 +342,13 @@ fn freeze_and_thaw_reach_every_partition_or_fail() {
     ask(&default, "thaw --all --owner bob", 0);
     ask(&default, "thaw --all", 75);
 
+    // An ID selects no freeze that was set under another name, so that partition stays frozen.
+    ask(&default, &format!("{freeze} --this-partition --owner ann"), 0);
+    ask(&eu, &format!("{freeze} --this-partition --owner ops/ann"), 0);
+    let by_id = |server| format!("thaw --all --id {}", freeze_ids(server)[0].trim_matches('"'));
+    assert!(ask(&default, &by_id(&default), 75).contains("partition eu is still frozen"));
+    ask(&default, &by_id(&eu), 0);
+
     drop(eu);
     for (line, left) in [(freeze, 1), ("thaw --all", 0)] {
         let output = ask(&default, line, 69);

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::json;
 use ticketlock::internals::config::values::parse_positive;
-use ticketlock_client::{Client, FreezeScope, Thawed};
+use ticketlock_client::{Client, Freeze, FreezeScope, Thawed};
 
 use super::action::{confirm, print_result};
 use super::partitions::{PartitionArgs, PartitionResults};
@@ -16,7 +16,7 @@ use crate::cli::args::connection::ServerArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::literal::LiteralArg;
 use crate::cli::args::local_time::{local_text, now, parse_time};
-use crate::cli::client::{connect, connect_without_owner};
+use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
 use crate::cli::output::json::{detailed_info_json, freeze_json};
 use crate::cli::output::{
@@ -26,6 +26,8 @@ use crate::cli::output::{
 
 /// The longest freeze that the server accepts.
 const DURATION_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The server's response to a thaw lists at most this many remaining freezes.
+const LISTED_MAX: u64 = 20;
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
@@ -221,8 +223,15 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         Some(id) => client.thaw_by_id(&scope, id, &args.reason, client.owner()).await,
         None => client.thaw(&scope, &args.reason, client.owner()).await,
     };
-    let results = args.target.run(&scope, act, |thawed| thawed.scope.clone()).await?;
+    let mut results = args.target.run(&scope, act, |thawed| thawed.scope.clone()).await?;
     report_missed(&results, "may still be frozen");
+    for (partition, id) in copies_with_other_ids(&results.succeeded) {
+        print_message(&printable(&format!(
+            "partition {partition} is still frozen for the same reason; to lift that freeze too, pass --id {id}"
+        )));
+        results.missed.push(partition);
+        results.failure_code.get_or_insert(exit::NOT_ACQUIRED);
+    }
 
     let Some(thawed) = results.succeeded.into_iter().reduce(merge_thaws) else {
         return Ok(ExitCode::from(results.failure_code.unwrap_or(1)));
@@ -259,13 +268,28 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
+/// Returns the partitions in which a thaw has lifted nothing although they have a freeze like the one that it lifted
+/// elsewhere, with that freeze's ID. IDs differ if the operator had another name there.
+fn copies_with_other_ids(results: &[Thawed]) -> Vec<(String, String)> {
+    let is_copy = |freeze: &&Freeze| {
+        let mut ended = results.iter().flat_map(|thawed| &thawed.ended);
+        ended.any(|ended| ended.scope == freeze.scope && ended.reason == freeze.reason)
+    };
+    let unchanged = results.iter().filter(|thawed| !thawed.was_frozen);
+    let copies = unchanged.filter_map(|thawed| {
+        let copy = thawed.remaining.iter().find(is_copy)?;
+        Some((thawed.scope.as_ref()?.partition.clone(), copy.id.clone()))
+    });
+    copies.collect()
+}
+
 /// Asks for confirmation if the thaw would let older requests overwrite a hotfix. An operator who may not inspect the
 /// keys is not asked.
 async fn confirm_thaw(target: &PartitionArgs, scope: &FreezeScope) -> anyhow::Result<bool> {
-    let risks = match connect(&target.connection).await {
-        Ok(client) => overtaken::describe(&client, scope).await.unwrap_or_default(),
-        Err(_) => Vec::new(),
-    };
+    let mut risks = Vec::new();
+    for client in target.readers(scope).await {
+        risks.extend(overtaken::describe(&client, scope).await.unwrap_or_default());
+    }
     for risk in &risks {
         print_message(&printable(risk));
     }
@@ -324,6 +348,7 @@ fn report_queues(thawed: &Thawed) {
 fn describe_thaw(thawed: &Thawed) -> String {
     let done = match thawed.remaining.len() as u64 {
         0 => "thawed".to_owned(),
+        LISTED_MAX.. => "lifted the freeze, leaving many other freezes; `ticketlock freezes` lists them all".to_owned(),
         remaining => format!("lifted the freeze, leaving {}", counted(remaining, "other freeze")),
     };
     if thawed.waiters_total == 0 {

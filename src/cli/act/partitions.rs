@@ -88,6 +88,25 @@ impl PartitionArgs {
         Ok(results)
     }
 
+    /// Connects to the partitions in which [`run`](Self::run) would act. Omits those that it cannot reach or find.
+    pub async fn readers(&self, keys: &FreezeScope) -> Vec<Client> {
+        let Ok(first) = connect(&self.connection).await else {
+            return Vec::new();
+        };
+        let scope = first.freezes(keys.text()).await.ok().and_then(|(_, scope)| scope);
+        let mut clients = vec![first];
+        for endpoint in scope
+            .into_iter()
+            .filter(|_| !self.this_partition)
+            .flat_map(|scope| scope.other_endpoints.into_values())
+        {
+            let mut connection = self.connection.clone();
+            connection.server.endpoint = endpoint;
+            clients.extend(connect(&connection).await);
+        }
+        clients
+    }
+
     async fn run_in<T>(
         &self,
         partition: &str,

@@ -165,7 +165,6 @@ pub fn take_unlock(owner: Arc<str>, request: &mut v1::UnlockRequest, limits: &Li
         request_id,
         unlock_id,
         outcome: outcome(stated_outcome, limits)?,
-        // A caller that sets the obsolete flag relies on the server not to record a running job as a success.
         is_outcome_default: request.outcome_is_default,
         outcome_if_detached: request.outcome_if_detached,
         is_max_hold_reached: request.max_hold_reached,
