@@ -2,6 +2,7 @@
 
 import os
 import sys
+import threading
 import unittest
 from typing import Any
 from unittest import mock
@@ -10,7 +11,7 @@ from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from processes import Server
+from processes import BOUND_SECONDS, Server
 from prometheus_client import REGISTRY
 from support.paths import ROOT
 
@@ -54,12 +55,16 @@ class TracingTest(unittest.TestCase):
             client.run("accounts/42", self.fail, wait_timeout=0.2)
         self.assertNotIn("example.com", str(refusal.exception))
 
+        released = threading.Event()
+
         def finish_slow_request(_: int) -> None:
             with trace.use_span(slow):
                 lock.release()
+            released.set()
 
         with tracer.start_as_current_span("patient request") as patient:
             client.run("accounts/42", lambda *_: None, on_queued=finish_slow_request)
+        self.assertTrue(released.wait(BOUND_SECONDS))
 
         spans = {
             (span.parent.span_id, span.name): span

@@ -76,7 +76,7 @@ class MessagesTest(LocalTest):
 
     def test_messages_of_jobs_that_do_not_run(self) -> None:
         self.start(
-            "ticketlock serve --store memory: --listen localhost:9476 --http off"
+            "ticketlock serve --store memory: --listen localhost:9476 --http off --remembered-ids-max 10"
         ).expect("listening grpc=")
         self.check_messages(
             "A job does not run",
@@ -86,6 +86,7 @@ class MessagesTest(LocalTest):
             ticketlock lock deploy --sequence 1 -- true
             ticketlock lock nested -- ticketlock lock nested --verbose --wait 5s -- true
             ticketlock lock key --endpoint localhost:8476,localhost:9476 -- true
+            for id in $(seq 11); do ticketlock lock ids --once $id --endpoint localhost:9476 -- true; done
             ticketlock lock staging --permits 1 -- true""",
         )
 
@@ -95,7 +96,11 @@ class MessagesTest(LocalTest):
             """ticketlock lock slow --every day --max-hold 2s -- sleep 600
             setpriv --bounding-set=-kill --inh-caps=-kill \\
                 ticketlock lock other-user --max-hold 2s --on-lost kill -- \\
-                setpriv --reuid=65534 sleep 6""",
+                setpriv --reuid=65534 sleep 6
+            setpriv --bounding-set=-kill --inh-caps=-kill ticketlock lock leftover --grace 1s -- \\
+                sh -c 'setpriv --reuid=65534 sleep 10 & exit 1' 2>messages &
+            until grep -q 'permission denied' messages; do sleep 0.1; done
+            kill $!; wait; cat messages""",
         )
 
     def test_messages_of_servers_that_do_not_start(self) -> None:

@@ -95,9 +95,11 @@ class PartitionViewsTest(PageTest):
                 ("shop/", ["orders"]),
                 ("shop/cart", []),
             ):
+                scope = self.get(f"{path}prefix={prefix}")["scope"]
+                servers = scope.pop("other_servers")
+                self.assertEqual([it["partition"] for it in servers], others)
                 self.assertEqual(
-                    self.get(f"{path}prefix={prefix}")["scope"],
-                    {"partition": "default", "other_partitions": others},
+                    scope, {"partition": "default", "other_partitions": others}
                 )
             with self.assertRaisesRegex(urllib.error.HTTPError, "421"):
                 self.get(f"{path}prefix=shop/orders/")
