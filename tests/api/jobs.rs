@@ -3,7 +3,6 @@
 mod causes;
 mod forget;
 mod history;
-mod protection;
 mod unknown_results;
 
 use test_support::calls::{code_and_reason, lock, request};

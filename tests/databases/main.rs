@@ -1,4 +1,5 @@
-//! Tests of the stores in PostgreSQL and etcd, with real database servers.
+//! Tests that need system packages: the stores in PostgreSQL and etcd, with real database servers, and job IDs under a
+//! shifted clock.
 
 mod access;
 mod contract;
@@ -8,6 +9,7 @@ mod drain;
 mod etcd;
 mod followers;
 mod invitations;
+mod job_ids;
 mod partitions;
 mod postgres;
 mod servers;

@@ -1,5 +1,7 @@
 //! Goal: a server protects the IDs that jobs still request, also across restarts, and says so if they leave no room.
 
+#![expect(clippy::expect_used, reason = "tests")]
+
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
