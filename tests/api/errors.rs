@@ -35,7 +35,7 @@ const TESTS: &str = concat!(
     include_str!("headers.rs"),
     include_str!("invalid.rs"),
     include_str!("jobs.rs"),
-    include_str!("jobs/protection.rs"),
+    include_str!("../databases/job_ids.rs"),
     include_str!("list.rs"),
     include_str!("removed_rules.rs"),
     include_str!("session.rs"),
