@@ -151,7 +151,7 @@ fn a_list_warns_of_forgotten_holders_and_a_backup_keeps_the_pause() {
     assert!(!warns(&["ls"]));
     let after = restore("after");
     assert!(
-        after.contains("PAUSED for ") && !after.contains("59m") && !after.contains("for 1h"),
+        after.contains("PAUSED for ") && !after.contains("PAUSED for 59m") && !after.contains("PAUSED for 1h"),
         "{after}"
     );
 }
