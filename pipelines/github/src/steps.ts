@@ -104,7 +104,8 @@ export function hasEarlierStep({ parent, startTicks }: Steps): boolean {
   return allProcesses().some(
     (it) =>
       it.parent === parent &&
-      it.startTicks < startTicks &&
+      // A tick lasts 10 ms, in which the runner can start both steps.
+      it.startTicks <= startTicks &&
       variableOf(it.pid, "GITHUB_ENV") !== undefined,
   );
 }
