@@ -239,7 +239,7 @@ class ObjectsTest(unittest.TestCase):
             )
         for cpu in "50m", 0.05:
             self.assertEqual(requests(limits={"cpu": cpu}), defaults | {"cpu": cpu})
-        for memory in "256Mi", "1G", "1Gi", "1Ti", 2**30:
+        for memory in "768Mi", "1G", "1Gi", "1Ti", 2**30:
             self.assertEqual(requests(limits={"memory": memory, "cpu": 1}), defaults)
         own = {"cpu": "10m", "memory": "64Mi"}
         self.assertEqual(requests(limits={"memory": "128Mi"}, requests=own), own)
