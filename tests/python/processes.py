@@ -51,6 +51,11 @@ class Child:
             self._lines.put(line.rstrip("\n"))
         self._lines.put(None)
 
+    def expect_since_start(self, text: str) -> None:
+        """Like `expect`, but also accepts a line that an earlier call has read past."""
+        if not any(text in line for line in self.seen):
+            self.expect(re.escape(text))
+
     def expect(self, pattern, seconds=BOUND_SECONDS):
         """Waits for the next line that matches, and returns the match. Fails if the process exits or the time is over."""
         while True:

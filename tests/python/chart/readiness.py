@@ -50,7 +50,7 @@ class ReadinessTest(unittest.TestCase):
         readiness = container["readinessProbe"]
         database = self.enterContext(empty_postgres())
         active = self.enterContext(Server(store=database))
-        active.expect("became the active server")
+        active.expect_since_start("became the active server")
         self.assertTrue(passes(active, readiness))
 
         link = self.enterContext(slow_link(active, database))

@@ -18,7 +18,7 @@ class ServersTest(PageTest):
     def start_active(self, *flags: str) -> Server:
         self.database = self.stack.enter_context(empty_postgres())
         self.start(*flags, store=self.database)
-        self.server.expect("became the active server")
+        self.server.expect_since_start("became the active server")
         return self.server
 
     def start_standby(self, *flags: str, store: str = "") -> Server:
