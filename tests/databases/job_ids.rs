@@ -2,19 +2,11 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Output;
 
 use test_support::cli_server::{ServerProcess, exit_code};
-use test_support::programs::serve_command;
-
-fn faketime_library() -> PathBuf {
-    let entries = Path::new("/usr/lib").read_dir().expect("a directory").flatten();
-    let mut paths = entries.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1"));
-    paths
-        .find(|path| path.exists())
-        .expect("the faketime package is installed")
-}
+use test_support::programs::{serve_command, shift_clocks};
 
 /// Starts a server whose wall clock is `days` days ahead, and which keeps the details of three runs per key.
 fn start(store: &Path, days: u32, limit: &str) -> ServerProcess {
@@ -22,8 +14,7 @@ fn start(store: &Path, days: u32, limit: &str) -> ServerProcess {
     command
         .arg(format!("--store=file:{}", store.display()))
         .arg("--log=error");
-    command.env("LD_PRELOAD", faketime_library());
-    command.env("FAKETIME", format!("+{days}d"));
+    shift_clocks(&mut command, &format!("+{days}d"));
     command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     ServerProcess::spawn(&mut command)
 }

@@ -7979,8 +7979,7 @@ function isStep(status, steps) {
 }
 function hasEarlierStep({ parent, startTicks }) {
   return allProcesses().some(
-    (it) => it.parent === parent && // A tick lasts 10 ms, in which the runner can start both steps.
-    it.startTicks <= startTicks && variableOf(it.pid, "GITHUB_ENV") !== void 0
+    (it) => it.parent === parent && it.startTicks <= startTicks && variableOf(it.pid, "GITHUB_ENV") !== void 0
   );
 }
 function lockIdsOf(pid) {

@@ -101,10 +101,10 @@ export function isStep(status: Status, steps: Steps): boolean {
 
 /** Returns true if a step that started before the lock is still running, as one with `background: true` can be. */
 export function hasEarlierStep({ parent, startTicks }: Steps): boolean {
+  // A tick lasts 10 ms, so that step and the main step can start in the same one.
   return allProcesses().some(
     (it) =>
       it.parent === parent &&
-      // A tick lasts 10 ms, in which the runner can start both steps.
       it.startTicks <= startTicks &&
       variableOf(it.pid, "GITHUB_ENV") !== undefined,
   );

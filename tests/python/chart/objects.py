@@ -233,7 +233,7 @@ class ObjectsTest(unittest.TestCase):
             return release.container["resources"]["requests"]
 
         defaults = {"cpu": "100m", "memory": "768Mi"}
-        for memory in "128Mi", "256M", "0.125Gi", "129e6", 134_217_728:
+        for memory in "128Mi", "256Mi", "256M", "0.125Gi", "129e6", 134_217_728:
             self.assertEqual(
                 requests(limits={"memory": memory}), defaults | {"memory": memory}
             )

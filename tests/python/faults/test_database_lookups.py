@@ -110,8 +110,7 @@ def address_of_another_database(site: Site) -> None:
         server.expect("(could not find|does not contain) the expected store")
         with Server("--wait-for-store=20s", store=site.url(OLD_ADDRESS)) as owner:
             take_lock(owner, "later")
-            if not any("new store" in line for line in owner.seen):
-                owner.expect("new store")
+            owner.expect_since_start("new store")
 
         # The other server has shut down, so its store could be taken over at once.
         assert call(server, "lock", "kept", "--detach", "--wait=2s").returncode != 0

@@ -76,8 +76,7 @@ class PartitionViewsTest(PageTest):
             return json.load(response)
 
     def test_views_name_their_partition(self) -> None:
-        if not any("serving" in line for line in self.default.seen):
-            self.default.expect("serving")
+        self.default.expect_since_start("serving")
         self.assertRegex("\n".join(self.default.seen), 'serving.* partition="default"')
         self.assertIn(
             "ready\npartition default\n",

@@ -58,7 +58,7 @@ pub fn closed_output() -> Stdio {
 /// in /dev/shm.
 pub fn shift_clocks(command: &mut Command, offset: &str) {
     let library = format!(
-        "/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1",
+        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
         std::env::consts::ARCH
     );
     assert!(Path::new(&library).exists(), "this test needs the package faketime");
