@@ -184,7 +184,7 @@ class ConversionTest(LocalTest):
         backup = gzip.decompress((samples / "locks.backup.gz").read_bytes())
         (self.folder / "old.backup").write_bytes(backup)
 
-        self.check_console(*blocks(PAGE, "console", "Data from earlier releases"))
+        self.check_console(*blocks("docs/operate/older-data.md", "console"))
         self.site.serve("ticketlock serve --store file:ticketlock-data")
         self.assertIn("detached", self.output_of("ticketlock ls"))
         self.output_of("ticketlock restore new.backup file:restored")
