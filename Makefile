@@ -70,6 +70,8 @@
 #   build            Builds an unoptimized binary.
 #   samples          Records the stored data and interface of VERSION=MAJOR.MINOR as fixtures for the backward compatibility tests.
 #   bench            Benchmarks the locking rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
+#   bench-arrivals   The main benchmark: prints each client's latency under random arrivals, beside Redis and etcd.
+#                    ARGUMENTS=--help lists the options.
 #   bench-throughput Prints uncontended throughput and latency for each store, Redis and etcd. ARGUMENTS=--help lists the options.
 #   bench-waiting    Runs the part of `bench` in which 16 workers contend for one lock. ARGUMENTS=--help lists the options.
 #   bench-clients    Compares the client libraries with Redis locks, and load-tests them. ARGUMENTS=--help lists the options.
@@ -94,7 +96,7 @@ SUITES = $(addprefix test-,integration quick slow long chart pipelines conversio
   test-random test-databases test-clients test-systems test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects \
   server-programs test-sqlite-versions check-lint nightly-checks deb release samples bench bench-throughput bench-waiting bench-clients \
-  bench-failover
+  bench-failover bench-arrivals bench-programs
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -298,13 +300,19 @@ bench-waiting:
 	cd tools/benches/clients/waiters && go vet . && go build -o "$(TARGET)"/benches/waiters .
 	$(ISOLATED) python3 -B tools/benches/clients/waiting.py $(ARGUMENTS)
 
-bench-clients:
+bench-programs:
 	scripts/prepare.sh test
 	scripts/prepare.sh bench
 	cargo build --profile dist --locked --features jemalloc -p ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
 	tools/benches/clients/go/build.sh "$(TARGET)"/benches/go
 	tools/benches/clients/java/build.sh "$(TARGET)"/benches/java
+
+bench-arrivals: bench-programs
+	cargo build --profile dist --locked -p ticketlock-benches --bin ticketlock-benches
+	$(ISOLATED) "$(TARGET)"/venv/bin/python -B tools/benches/clients/arrivals.py $(ARGUMENTS)
+
+bench-clients: bench-programs
 	$(ISOLATED) "$(TARGET)"/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)
 
 bench-failover:

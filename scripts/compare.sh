@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares the performance of Ticketlock with that of Redis, Valkey, MariaDB, PostgreSQL, etcd and a plain gRPC service. --help lists the options.
-# With --slow-disk as the first argument, each sync takes 2.5 ms longer.
+# With --slow-disk as the first argument, each sync takes 2 ms longer.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")

@@ -1,4 +1,4 @@
-// Makes each sync of a program take 2.5 ms longer, as on a network disk. The benchmarks load it with LD_PRELOAD.
+// Makes each sync of a program take 2 ms longer, as on a network disk. The benchmarks load it with LD_PRELOAD.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -8,7 +8,7 @@
 
 // The test of incidents compiles this file with a longer delay, which must be below a second.
 #ifndef DELAY_NS
-#define DELAY_NS 2500000
+#define DELAY_NS 2000000
 #endif
 
 static void wait_for_disk(void) {

@@ -13,6 +13,9 @@ Each client has a program in `CLIENTS`. It gets one of these tasks as its argume
     hold ADDRESS COUNT TTL SECONDS               {"lost": …, "cpu_percent": …}
         Holds COUNT locks with a lease of TTL seconds. The processor time only counts while it holds them.
 
+For arrivals.py, `serve SERVICE ADDRESS` acts as a service instead. For each key on its standard input, it starts one pair without
+waiting for earlier ones, and prints the key when that pair has finished.
+
 An ADDRESS is HOST:PORT. If the variable HAS_DELEX is set, the Redis server has the command DELEX, so an unlock needs no script.
 
 Each ratio is the figure of `run` divided by that of its rival. The rival `plain` is Ticketlock's own plain lock.
@@ -129,7 +132,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--slow-disk",
         action="store_true",
-        help="each sync takes 2.5 ms longer",
+        help="each sync takes 2 ms longer",
     )
     add_program_options(parser)
     arguments = parser.parse_args()
@@ -138,6 +141,15 @@ def parse_arguments() -> argparse.Namespace:
             "--slow-disk has no effect in memory; add --synced or --background"
         )
     return arguments
+
+
+def add_benches_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--benches",
+        type=Path,
+        default=TARGET / "dist/ticketlock-benches",
+        help="the load generator",
+    )
 
 
 def add_program_options(parser: argparse.ArgumentParser) -> None:
@@ -267,14 +279,19 @@ def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -
     return not result.get("failures") and not result.get("lost")
 
 
-def run(client: str, *task: object, form: str = "run") -> dict[str, float]:
+def client_environment() -> dict[str, str]:
     environment = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith("TICKETLOCK_")
     }
-    environment["BENCH_FORM"] = form
     environment["PYTHONPATH"] = str(ROOT / "clients/python/src")
+    return environment
+
+
+def run(client: str, *task: object, form: str = "run") -> dict[str, float]:
+    environment = client_environment()
+    environment["BENCH_FORM"] = form
     if "hiredis" in task:
         environment["PYTHONPATH"] += f":{HIREDIS}"
     done = subprocess.run(
@@ -292,7 +309,7 @@ def ticketlock(arguments: argparse.Namespace) -> Iterator[str]:
     port = free_port()
     addresses = ["--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0"]
     options = [*arguments.durability.ticketlock, *addresses, "--log", "error"]
-    with server([arguments.ticketlock.resolve(), "serve", *options], arguments):
+    with server([arguments.ticketlock.resolve(), "serve", *options], arguments.slow_disk):
         yield listening(port)
 
 
@@ -301,14 +318,12 @@ def redis(arguments: argparse.Namespace) -> Iterator[str]:
     port = free_port()
     address = ["--bind", "127.0.0.1", "--port", str(port)]
     options = [*arguments.durability.redis, *address, "--save", ""]
-    with server([*redis_command(arguments), *options], arguments):
+    with server([*redis_command(arguments), *options], arguments.slow_disk):
         yield listening(port)
 
 
-def server(
-    command: Command, arguments: argparse.Namespace
-) -> contextlib.AbstractContextManager[None]:
-    if arguments.slow_disk:
+def server(command: Command, slow_disk: bool) -> contextlib.AbstractContextManager[None]:
+    if slow_disk:
         return process(["env", f"LD_PRELOAD={SLOW_DISK}", *command])
     return process(command)
 

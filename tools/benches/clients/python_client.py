@@ -7,13 +7,15 @@ A pair of Ticketlock is a call of `run`, or with BENCH_FORM=plain a block with t
 """
 
 import asyncio
+import contextlib
 import json
 import os
 import statistics
 import sys
 import threading
 import time
-from collections.abc import Callable
+import traceback
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -25,6 +27,8 @@ import ticketlock.aio
 
 WARM_UP_SECONDS = 0.5
 POLL_SECONDS = 0.001
+# redis-py fails a request when its pool is exhausted, which a burst of arrivals would do.
+CONNECTIONS_MAX = 10_000
 Result = dict[str, float]
 
 
@@ -53,35 +57,63 @@ class Stopwatch:
 
 
 class Asyncio:
-    async def pairs(
-        self, service: str, address: str, workers: str, keys: str, seconds: str
-    ) -> Result:
+    @contextlib.asynccontextmanager
+    async def connect(
+        self, service: str, address: str
+    ) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
+        """Yields a function that locks a key, and unlocks it."""
         client: Any = (
             ticketlock.aio.Client(address)
             if service == "ticketlock"
-            else redis.asyncio.Redis.from_url(f"redis://{address}")
+            else redis.asyncio.Redis.from_url(
+                f"redis://{address}", max_connections=CONNECTIONS_MAX
+            )
         )
-        options, watch = lock_options(service), Stopwatch(seconds)
-        uses_run = measures_run(service)
+        options = lock_options(service)
 
         async def nothing(_lock: object, _stop: object) -> None:
             pass
+
+        async def with_run(key: str) -> None:
+            await client.run(key, nothing, **options)
+
+        async def with_block(key: str) -> None:
+            async with client.lock(key, **options):
+                pass
+
+        async with client:
+            yield with_run if measures_run(service) else with_block
+
+    async def pairs(
+        self, service: str, address: str, workers: str, keys: str, seconds: str
+    ) -> Result:
+        watch = Stopwatch(seconds)
 
         async def work(key: str) -> None:
             started = 0.0
             while not started or watch.record(started):
                 started = time.perf_counter()
-                if uses_run:
-                    await client.run(key, nothing, **options)
-                else:
-                    async with client.lock(key, **options):
-                        pass
+                await pair(key)
 
-        async with client:
+        async with self.connect(service, address) as pair:
             await asyncio.gather(
                 *(work(f"key/{number % int(keys)}") for number in range(int(workers)))
             )
         return watch.result()
+
+    async def serve(self, service: str, address: str) -> None:
+        lines = asyncio.StreamReader()
+        await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(lines), sys.stdin
+        )
+
+        async def handle(line: bytes) -> None:
+            await pair(line.decode().strip())
+            os.write(sys.stdout.fileno(), line)
+
+        async with self.connect(service, address) as pair, asyncio.TaskGroup() as tasks:
+            async for line in lines:
+                tasks.create_task(handle(line))
 
     async def burst(self, address: str, count: str) -> Result:
         async with ticketlock.aio.Client(address) as client:
@@ -119,33 +151,57 @@ class Asyncio:
 
 
 class Blocking:
-    def pairs(
-        self, service: str, address: str, workers: str, keys: str, seconds: str
-    ) -> Result:
+    @contextlib.contextmanager
+    def connect(self, service: str, address: str) -> Iterator[Callable[[str], None]]:
+        """Yields a function that locks a key, and unlocks it."""
         client: Any = (
             ticketlock.Client(address)
             if service == "ticketlock"
             else redis.Redis.from_url(f"redis://{address}")
         )
-        options, watch = lock_options(service), Stopwatch(seconds)
-        uses_run = measures_run(service)
+        options = lock_options(service)
 
         def nothing(_lock: object, _stop: object) -> None:
             pass
+
+        def with_run(key: str) -> None:
+            client.run(key, nothing, **options)
+
+        def with_block(key: str) -> None:
+            with client.lock(key, **options):
+                pass
+
+        with client:
+            yield with_run if measures_run(service) else with_block
+
+    def pairs(
+        self, service: str, address: str, workers: str, keys: str, seconds: str
+    ) -> Result:
+        watch = Stopwatch(seconds)
 
         def work(number: int) -> None:
             key, started = f"key/{number % int(keys)}", 0.0
             while not started or watch.record(started):
                 started = time.perf_counter()
-                if uses_run:
-                    client.run(key, nothing, **options)
-                else:
-                    with client.lock(key, **options):
-                        pass
+                pair(key)
 
-        with client:
+        with self.connect(service, address) as pair:
             in_threads(work, int(workers), int(workers))
         return watch.result()
+
+    def serve(self, service: str, address: str) -> None:
+        def handle(line: bytes) -> None:
+            try:
+                pair(line.decode().strip())
+            except Exception:
+                # The pool would keep the error to itself, and the key would never be printed.
+                traceback.print_exc()
+                os._exit(1)
+            os.write(sys.stdout.fileno(), line)
+
+        with self.connect(service, address) as pair, ThreadPoolExecutor(64) as pool:
+            for line in sys.stdin.buffer:
+                pool.submit(handle, line)
 
     def burst(self, address: str, count: str) -> Result:
         """Each request has a thread of its own. The time does not include their start."""

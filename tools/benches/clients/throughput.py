@@ -10,7 +10,6 @@ import json
 import statistics
 import subprocess
 import sys
-from pathlib import Path
 
 import compare
 import waiting
@@ -34,12 +33,7 @@ def parse_arguments() -> argparse.Namespace:
         default=[0, 1],
         help="the delays to add to each round trip, one measurement for each",
     )
-    parser.add_argument(
-        "--benches",
-        type=Path,
-        default=compare.TARGET / "dist/ticketlock-benches",
-        help="the load generator for generated stubs, Redis and etcd",
-    )
+    compare.add_benches_option(parser)
     compare.add_program_options(parser)
     parser.set_defaults(durability=compare.SYNCED, slow_disk=False)
     arguments = parser.parse_args()

@@ -191,7 +191,7 @@ def delayed(address: str, microseconds: int) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def postgres(unpacked: Path) -> Iterator[str]:
+def postgres(unpacked: Path, slow_disk: bool = False) -> Iterator[str]:
     def command(name: str) -> compare.Command:
         # PostgreSQL refuses to run as root.
         other_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
@@ -204,9 +204,8 @@ def postgres(unpacked: Path) -> Iterator[str]:
 
         port = compare.free_port()
         options = ["-D", data, "-k", data, "-h", "127.0.0.1", "-p", str(port)]
-        with compare.process(
-            [*command("postgres"), *options, "--log_min_messages=fatal"]
-        ):
+        server = [*command("postgres"), *options, "--log_min_messages=fatal"]
+        with compare.server(server, slow_disk):
             yield compare.listening(port)
 
 

@@ -4,13 +4,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use crate::cycles::{Cycles, Load};
+use crate::cycles::{Cycles, Load, Locker, work};
 use crate::process::{Server, free_port, server_command, wait_until_listening};
 use crate::report::Results;
 use crate::ticketlock::{operations_per_second, run_bench, start};
@@ -55,9 +54,8 @@ pub async fn measure(
         let store = format!("etcd://{}", endpoints.join(","));
         for workers in [64, 512] {
             let load = Load {
-                workers,
                 connections: CONNECTIONS,
-                duration,
+                ..Load::new(workers, duration)
             };
             let rate = run_cycles(&endpoints, load).await?.per_second();
             results.add(&format!("etcd x{count} lock service pairs/s, {workers} workers"), rate);
@@ -115,42 +113,46 @@ async fn start_nodes(
     Ok((nodes, endpoints))
 }
 
-/// Measures etcd's lock service. Each worker has its own key, and reuses one lease.
+/// Measures etcd's lock service. The cycles on a connection share one lease, like the mutexes of a client's session.
 pub async fn run_cycles(endpoints: &[String], load: Load) -> anyhow::Result<Cycles> {
-    let connections = endpoints.iter().cycle().take(load.connections);
-    let connections = connections.map(|it| Ok(Endpoint::from_shared(format!("http://{it}"))?.connect_lazy()));
-    let connections = connections.collect::<anyhow::Result<Vec<Channel>>>()?;
     let leases = ticketlock_etcd::Client::new(ticketlock_etcd::Config {
         endpoints: endpoints.to_vec(),
         ..Default::default()
     })?;
-    // A new cluster only responds once it has elected a leader, which must not count as measured time.
-    leases.grant_lease(LEASE_SECONDS).await?;
-
-    let cycles = Cycles::after_warm_up(load.duration);
-    let mut tasks = JoinSet::new();
-    for (number, channel) in (0..load.workers).zip(connections.iter().cycle().cloned()) {
-        let leases = leases.clone();
-        let mut cycles = cycles.clone();
-        tasks.spawn(async move {
-            let lease = leases.grant_lease(LEASE_SECONDS).await?.id;
-            let mut grpc = Grpc::new(channel);
-            while let Some(started) = cycles.start() {
-                let name = format!("bench/{number}").into_bytes();
-                grpc.ready().await?;
-                let codec = ProstCodec::<LockRequest, LockResponse>::default();
-                let path = PathAndQuery::from_static("/v3lockpb.Lock/Lock");
-                let request = tonic::Request::new(LockRequest { name, lease });
-                let key = grpc.unary(request, path, codec).await?.into_inner().key;
-                grpc.ready().await?;
-                let codec = ProstCodec::<UnlockRequest, UnlockResponse>::default();
-                let path = PathAndQuery::from_static("/v3lockpb.Lock/Unlock");
-                grpc.unary(tonic::Request::new(UnlockRequest { key }), path, codec)
-                    .await?;
-                cycles.finish(started);
-            }
-            anyhow::Ok(cycles)
+    let mut lockers = Vec::new();
+    for endpoint in endpoints.iter().cycle().take(load.connections) {
+        let channel = Endpoint::from_shared(format!("http://{endpoint}"))?.connect_lazy();
+        lockers.push(EtcdLocker {
+            grpc: Grpc::new(channel),
+            lease: leases.grant_lease(LEASE_SECONDS).await?.id,
         });
     }
-    cycles.merge(tasks).await
+    load.run(lockers).await
+}
+
+#[derive(Clone)]
+struct EtcdLocker {
+    grpc: Grpc<Channel>,
+    lease: i64,
+}
+
+impl Locker for EtcdLocker {
+    async fn cycle(&mut self, key: &str, hold: Duration) -> anyhow::Result<()> {
+        let request = tonic::Request::new(LockRequest {
+            name: key.into(),
+            lease: self.lease,
+        });
+        let codec = ProstCodec::<LockRequest, LockResponse>::default();
+        let path = PathAndQuery::from_static("/v3lockpb.Lock/Lock");
+        self.grpc.ready().await?;
+        let key = self.grpc.unary(request, path, codec).await?.into_inner().key;
+
+        work(hold).await;
+        let request = tonic::Request::new(UnlockRequest { key });
+        let codec = ProstCodec::<UnlockRequest, UnlockResponse>::default();
+        let path = PathAndQuery::from_static("/v3lockpb.Lock/Unlock");
+        self.grpc.ready().await?;
+        self.grpc.unary(request, path, codec).await?;
+        Ok(())
+    }
 }

@@ -15,6 +15,7 @@ mod page;
 mod plot;
 mod postgres;
 mod process;
+mod program;
 mod redis;
 mod report;
 mod scaling;
@@ -28,9 +29,9 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-use cycles::Load;
+use cycles::{Load, Pace};
 use report::Results;
-use sessions::SessionRuntime;
+use sessions::{Call, SessionRuntime};
 use stubs::Renewal;
 
 /// Compare the performance of Ticketlock with that of other servers on this machine.
@@ -80,14 +81,21 @@ enum Command {
 #[derive(Debug, clap::Args)]
 struct PairsArgs {
     service: Service,
-    /// The server, as HOST:PORT.
-    address: String,
-    /// Number of parallel workers, each with its own key.
-    #[arg(long)]
+    /// The server, as HOST:PORT. For `program`, the command line, after `--`.
+    #[arg(required = true)]
+    target: Vec<String>,
+    /// Number of workers in a closed loop, each with its own key.
+    #[arg(long, default_value = "64")]
     workers: usize,
-    /// Number of connections that the workers share.
-    #[arg(long)]
+    /// Instead of workers, start this many cycles per second at random times, each on a new key.
+    #[arg(long, conflicts_with = "workers", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Number of connections that the cycles share.
+    #[arg(long, default_value = "1")]
     connections: usize,
+    /// Length of each critical section in milliseconds.
+    #[arg(long, default_value = "0")]
+    hold_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -98,10 +106,16 @@ enum Service {
     Stubs,
     /// Like `stubs`, with a `Renew` after every grant.
     StubsWithRenew,
-    /// Ticketlock, with the Rust client.
-    Sessions,
-    /// Like `sessions`, on the workers' runtime instead of a thread per client.
-    SessionsOnSharedRuntime,
+    /// Ticketlock, with the Rust client's guard.
+    Guard,
+    /// Like `guard`, on the workers' runtime instead of a thread per client.
+    GuardOnSharedRuntime,
+    /// Ticketlock, with the Rust client's `run`.
+    Run,
+    /// Like `run`, with the options of the handler in the client's README.
+    Handler,
+    /// The `serve` task of a program in `clients/`.
+    Program,
 }
 
 #[tokio::main]
@@ -155,18 +169,24 @@ async fn main() -> anyhow::Result<()> {
 
 async fn print_pairs(args: PairsArgs, duration: Duration) -> anyhow::Result<()> {
     let load = Load {
-        workers: args.workers,
+        pace: args.rate.map_or(Pace::Workers(args.workers), Pace::Arrivals),
         connections: args.connections,
+        hold: Duration::from_millis(args.hold_ms),
         duration,
     };
-    let endpoint = format!("http://{}", args.address);
+    let address = args.target.concat();
+    let endpoint = format!("http://{address}");
+    let with_client = |call, runtime| sessions::run_cycles(&endpoint, call, runtime, load);
     let cycles = match args.service {
-        Service::Redis => redis::run_cycles(&args.address, load).await?,
-        Service::Etcd => etcd::run_cycles(&[args.address], load).await?,
+        Service::Redis => redis::run_cycles(&address, load).await?,
+        Service::Etcd => etcd::run_cycles(&args.target, load).await?,
         Service::Stubs => stubs::run_cycles(&endpoint, Renewal::AfterLateGrant, load).await?,
         Service::StubsWithRenew => stubs::run_cycles(&endpoint, Renewal::Always, load).await?,
-        Service::Sessions => sessions::run_cycles(&endpoint, SessionRuntime::OwnThread, load).await?,
-        Service::SessionsOnSharedRuntime => sessions::run_cycles(&endpoint, SessionRuntime::Shared, load).await?,
+        Service::Guard => with_client(Call::Guard, SessionRuntime::OwnThread).await?,
+        Service::GuardOnSharedRuntime => with_client(Call::Guard, SessionRuntime::Shared).await?,
+        Service::Run => with_client(Call::Run, SessionRuntime::OwnThread).await?,
+        Service::Handler => with_client(Call::Handler, SessionRuntime::OwnThread).await?,
+        Service::Program => program::run_cycles(&args.target, load).await?,
     };
-    Ok(writeln!(std::io::stdout(), "{}", cycles.into_report()?)?)
+    Ok(writeln!(std::io::stdout(), "{}", cycles.report()?)?)
 }

@@ -9,9 +9,8 @@ use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo as _};
 use tempfile::TempDir;
 use tokio::process::Command;
-use tokio::task::JoinSet;
 
-use crate::cycles::{Cycles, Load};
+use crate::cycles::{Cycles, Load, Locker, work};
 use crate::process::{Server, free_port, server_command, wait_until_listening};
 use crate::report::Results;
 
@@ -124,9 +123,8 @@ impl Rival {
     /// Returns the lock+unlock pairs per second of workers that share this number of connections.
     pub async fn measure_pairs(&self, workers: usize, connections: usize, duration: Duration) -> anyhow::Result<f64> {
         let load = Load {
-            workers,
             connections,
-            duration,
+            ..Load::new(workers, duration)
         };
         Ok(run_cycles(&self.address, load).await?.per_second())
     }
@@ -162,7 +160,7 @@ pub async fn measure(
     Ok(())
 }
 
-/// Measures the server at `address`. Each worker has its own key, and the workers of a connection pipeline their commands.
+/// Measures the server at `address`. The cycles on a connection pipeline their commands.
 pub async fn run_cycles(address: &str, load: Load) -> anyhow::Result<Cycles> {
     // Ticketlock and etcd clients disable Nagle's algorithm. With it, pipelined commands would wait an extra round trip.
     let tcp = TcpSettings::default().set_nodelay(true);
@@ -170,43 +168,33 @@ pub async fn run_cycles(address: &str, load: Load) -> anyhow::Result<Cycles> {
     let client = Client::open(server.set_tcp_settings(tcp))?;
     // With the default timeout, one slow fsync would abort the benchmark.
     let config = AsyncConnectionConfig::new().set_response_timeout(Some(RESPONSE_TIMEOUT));
-    let mut shared = Vec::new();
+    let mut lockers = Vec::new();
     for _ in 0..load.connections {
-        shared.push(client.get_multiplexed_async_connection_with_config(&config).await?);
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+        let (unlock, _) = Unlock::fastest(&mut connection).await?;
+        lockers.push(RedisLocker { connection, unlock });
     }
-    let first = shared.first_mut().context("at least one connection is required")?;
-    let (unlock, _) = Unlock::fastest(first).await?;
-
-    let cycles = Cycles::after_warm_up(load.duration);
-    let mut tasks = JoinSet::new();
-    for (worker, connection) in (0..load.workers).zip(shared.iter().cycle()) {
-        tasks.spawn(run_worker(connection.clone(), unlock.clone(), worker, cycles.clone()));
-    }
-    cycles.merge(tasks).await
+    load.run(lockers).await
 }
 
-async fn run_worker(
-    mut connection: MultiplexedConnection,
+#[derive(Clone)]
+struct RedisLocker {
+    connection: MultiplexedConnection,
     unlock: Unlock,
-    worker: usize,
-    mut cycles: Cycles,
-) -> anyhow::Result<Cycles> {
-    let key = format!("bench/own/{worker}");
-    for round in 0_u64.. {
-        let Some(started) = cycles.start() else {
-            break;
-        };
-        let token = format!("{worker}-{round}");
+}
+
+impl Locker for RedisLocker {
+    async fn cycle(&mut self, key: &str, hold: Duration) -> anyhow::Result<()> {
+        let token = fastrand::u64(..).to_string();
         let mut set = redis::cmd("SET");
-        set.arg(&key).arg(&token).arg("NX").arg("PX").arg(30_000);
-        let set: Option<String> = set.query_async(&mut connection).await?;
-        anyhow::ensure!(
-            set.is_some(),
-            "{key} is already locked, although no other worker uses it"
-        );
-        let deleted: i64 = unlock.command(&key, &token).query_async(&mut connection).await?;
+        set.arg(key).arg(&token).arg("NX").arg("PX").arg(30_000);
+        let set: Option<String> = set.query_async(&mut self.connection).await?;
+        anyhow::ensure!(set.is_some(), "{key} is already locked, although no other cycle uses it");
+
+        work(hold).await;
+        let unlock = self.unlock.command(key, &token);
+        let deleted: i64 = unlock.query_async(&mut self.connection).await?;
         anyhow::ensure!(deleted == 1, "{key} was no longer locked with this token");
-        cycles.finish(started);
+        Ok(())
     }
-    Ok(cycles)
 }

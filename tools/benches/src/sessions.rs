@@ -1,43 +1,70 @@
-//! Locks and unlocks with the Rust client's guard, like `ticketlock bench pairs`, but with a choice of where the sessions run.
+//! Locks and unlocks with the Rust client.
+
+use std::convert::Infallible;
+use std::time::Duration;
 
 use ticketlock_client::{Client, Outcome};
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 
-use crate::cycles::{Cycles, Load};
+use crate::cycles::{Cycles, Load, Locker, work};
+
+const SECOND: Duration = Duration::from_secs(1);
 
 /// Where each client runs its session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SessionRuntime {
-    /// The client's default. It costs two thread switches per call.
+    /// The client's default.
     OwnThread,
     /// The workers' runtime, on which the echo, Redis and etcd clients run too.
     Shared,
 }
 
-/// Measures the server at `endpoint`, with one client per connection. Each worker has its own key.
-pub async fn run_cycles(endpoint: &str, runtime: SessionRuntime, load: Load) -> anyhow::Result<Cycles> {
-    let mut clients = Vec::new();
+/// The API that a cycle uses.
+#[derive(Clone, Copy)]
+pub enum Call {
+    Guard,
+    Run,
+    /// `run` with the options of the handler in the client's README.
+    Handler,
+}
+
+/// Measures the server at `endpoint`, with one client per connection.
+pub async fn run_cycles(endpoint: &str, call: Call, runtime: SessionRuntime, load: Load) -> anyhow::Result<Cycles> {
+    let mut lockers = Vec::new();
     for _ in 0..load.connections {
         let mut builder = Client::builder().endpoint(endpoint);
         if runtime == SessionRuntime::Shared {
             builder = builder.runtime(Handle::current());
         }
-        clients.push(builder.connect().await?);
+        let client = builder.connect().await?;
+        lockers.push(SessionLocker { client, call });
     }
+    load.run(lockers).await
+}
 
-    let cycles = Cycles::after_warm_up(load.duration);
-    let mut tasks = JoinSet::new();
-    for (number, client) in (0..load.workers).zip(clients.iter().cycle().cloned()) {
-        let key = format!("bench/own/{number}");
-        let mut cycles = cycles.clone();
-        tasks.spawn(async move {
-            while let Some(started) = cycles.start() {
-                client.lock(&key).await?.unlock(Outcome::success()).await?;
-                cycles.finish(started);
+#[derive(Clone)]
+struct SessionLocker {
+    client: Client,
+    call: Call,
+}
+
+impl Locker for SessionLocker {
+    async fn cycle(&mut self, key: &str, hold: Duration) -> anyhow::Result<()> {
+        let request = self.client.lock(key);
+        let request = match self.call {
+            Call::Guard => {
+                let guard = request.await?;
+                work(hold).await;
+                guard.unlock(Outcome::success()).await?;
+                return Ok(());
             }
-            anyhow::Ok(cycles)
+            Call::Run => request,
+            Call::Handler => request.timeout(5 * SECOND).ttl(10 * SECOND).max_hold(30 * SECOND),
+        };
+        let run = request.run(async move |_, _| {
+            work(hold).await;
+            Ok::<_, Infallible>(())
         });
+        Ok(run.await?)
     }
-    cycles.merge(tasks).await
 }

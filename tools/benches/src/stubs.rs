@@ -9,11 +9,10 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use ticketlock_proto::v1::{
     Granted, LockRequest, OnDisconnect, RenewItem, RenewRequest, RenewStatus, UnlockRequest, UnlockResult,
 };
-use tokio::task::JoinSet;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cycles::{Cycles, Load};
+use crate::cycles::{Cycles, Load, Locker, work};
 
 const OWNER: &str = "bench-host:12345";
 const TTL: Duration = Duration::from_secs(60);
@@ -29,59 +28,46 @@ pub enum Renewal {
     Always,
 }
 
-/// Measures the server at `endpoint`. Each worker has its own key.
+/// Measures the server at `endpoint`.
 pub async fn run_cycles(endpoint: &str, renewal: Renewal, load: Load) -> anyhow::Result<Cycles> {
-    let mut channels = Vec::new();
+    let mut lockers = Vec::new();
     for _ in 0..load.connections {
-        channels.push(Endpoint::from_shared(endpoint.to_owned())?.connect().await?);
+        let channel = Endpoint::from_shared(endpoint.to_owned())?.connect().await?;
+        let locks = LockServiceClient::new(channel);
+        lockers.push(StubLocker { locks, renewal });
     }
-
-    let cycles = Cycles::after_warm_up(load.duration);
-    let mut tasks = JoinSet::new();
-    for (number, channel) in (0..load.workers).zip(channels.iter().cycle()) {
-        let mut worker = Worker {
-            locks: LockServiceClient::new(channel.clone()),
-            key: format!("bench/own/{number}"),
-            renewal,
-        };
-        let mut cycles = cycles.clone();
-        tasks.spawn(async move {
-            while let Some(started) = cycles.start() {
-                worker.lock_and_unlock().await?;
-                cycles.finish(started);
-            }
-            anyhow::Ok(cycles)
-        });
-    }
-    cycles.merge(tasks).await
+    load.run(lockers).await
 }
 
-struct Worker {
+#[derive(Clone)]
+struct StubLocker {
     locks: LockServiceClient<Channel>,
-    key: String,
     renewal: Renewal,
 }
 
-impl Worker {
-    async fn lock_and_unlock(&mut self) -> anyhow::Result<()> {
+impl Locker for StubLocker {
+    async fn cycle(&mut self, key: &str, hold: Duration) -> anyhow::Result<()> {
         let mut request_id = [0; 16];
         getrandom::fill(&mut request_id).map_err(anyhow::Error::msg)?;
 
         let sent_at = Instant::now();
-        let granted = self.lock(&request_id).await?;
+        let granted = self.lock(key, &request_id).await?;
         let ttl = Duration::try_from(granted.ttl.context("the grant has no ttl")?)?;
         let is_prompt = sent_at.elapsed() < PROMPT_GRANT_MAX.min(ttl / 10);
         if self.renewal == Renewal::Always || !is_prompt {
-            self.renew(granted.fencing_token).await?;
+            self.renew(key, granted.fencing_token).await?;
         }
 
-        self.unlock(&request_id).await
+        work(hold).await;
+        self.unlock(key, &request_id).await
     }
+}
 
+impl StubLocker {
     /// Waits for the grant. Returning drops the stream, which cancels it.
-    async fn lock(&mut self, request_id: &[u8]) -> anyhow::Result<Granted> {
+    async fn lock(&mut self, key: &str, request_id: &[u8]) -> anyhow::Result<Granted> {
         let request = LockRequest {
-            key: self.key.clone(),
+            key: key.to_owned(),
             owner: OWNER.to_owned(),
             request_id: request_id.to_vec(),
             ttl: Some(TTL.try_into()?),
@@ -95,15 +81,14 @@ impl Worker {
         match response.and_then(|response| response.event) {
             Some(Event::Granted(granted)) => Ok(granted),
             other => anyhow::bail!(
-                "{} was not granted, although no other worker uses it: {other:?}",
-                self.key
+                "{key} was not granted, although no other worker uses it: {other:?}"
             ),
         }
     }
 
-    async fn renew(&mut self, fencing_token: u64) -> anyhow::Result<()> {
+    async fn renew(&mut self, key: &str, fencing_token: u64) -> anyhow::Result<()> {
         let item = RenewItem {
-            key: self.key.clone(),
+            key: key.to_owned(),
             fencing_token,
             ..RenewItem::default()
         };
@@ -116,15 +101,14 @@ impl Worker {
         let status = response.results.first().map(|result| result.status());
         anyhow::ensure!(
             status == Some(RenewStatus::Renewed),
-            "{} was not renewed: {status:?}",
-            self.key
+            "{key} was not renewed: {status:?}"
         );
         Ok(())
     }
 
-    async fn unlock(&mut self, request_id: &[u8]) -> anyhow::Result<()> {
+    async fn unlock(&mut self, key: &str, request_id: &[u8]) -> anyhow::Result<()> {
         let request = UnlockRequest {
-            key: self.key.clone(),
+            key: key.to_owned(),
             owner: OWNER.to_owned(),
             request_id: request_id.to_vec(),
             ..UnlockRequest::default()
@@ -133,8 +117,7 @@ impl Worker {
         let result = self.locks.unlock(request).await?.into_inner().result();
         anyhow::ensure!(
             result == UnlockResult::Released,
-            "{} was not released: {result:?}",
-            self.key
+            "{key} was not released: {result:?}"
         );
         Ok(())
     }

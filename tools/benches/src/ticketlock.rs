@@ -10,7 +10,7 @@ use tokio::process::Command;
 use crate::cycles::Load;
 use crate::process::Server;
 use crate::report::Results;
-use crate::sessions::{self, SessionRuntime};
+use crate::sessions::{self, Call, SessionRuntime};
 use crate::stubs::{self, Renewal};
 
 pub async fn measure(program: &Path, duration: Duration, results: &mut Results) -> anyhow::Result<()> {
@@ -61,7 +61,7 @@ pub async fn measure_in_process(
     results: &mut Results,
 ) -> anyhow::Result<()> {
     for workers in [64, 512] {
-        let cycles = sessions::run_cycles(endpoint, SessionRuntime::Shared, Load::new(workers, duration)).await?;
+        let cycles = sessions::run_cycles(endpoint, Call::Guard, SessionRuntime::Shared, Load::new(workers, duration)).await?;
         results.add(
             &format!("{label} pairs/s, {workers} workers, shared runtime"),
             cycles.per_second(),

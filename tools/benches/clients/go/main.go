@@ -5,6 +5,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -31,6 +32,8 @@ const (
 	warmUp = time.Second
 	poll   = time.Millisecond
 	ttl    = 30 * time.Second
+	// servicePoolSize is the number of Redis connections in the serve task.
+	servicePoolSize = 128
 )
 
 var ctx = context.Background()
@@ -41,12 +44,15 @@ type result map[string]float64
 type pair func(key string)
 
 func main() {
+	services := map[string]func(string, int) pair{"ticketlock": withTicketlock, "redis": withRedis, "redsync": withRedsync}
 	var figures result
 	switch task := os.Args[1:]; task[0] {
 	case "pairs":
 		workers := count(task[3])
-		services := map[string]func(string, int) pair{"ticketlock": withTicketlock, "redis": withRedis, "redsync": withRedsync}
 		figures = pairs(services[task[1]](task[2], workers), workers, count(task[4]), seconds(task[5]))
+	case "serve":
+		serve(services[task[1]](task[2], servicePoolSize))
+		return
 	case "burst":
 		figures = burst(connect(task[1]), count(task[2]))
 	case "many":
@@ -129,6 +135,16 @@ func pairs(pair pair, workers, keys int, length time.Duration) result {
 	})
 	sort.Slice(all, func(i, j int) bool { return all[i] < all[j] })
 	return result{"pairs_per_second": float64(len(all)) / length.Seconds(), "median_microseconds": all[len(all)/2].Seconds() * 1e6}
+}
+
+func serve(pair pair) {
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		key := lines.Text()
+		go func() {
+			pair(key)
+			fmt.Println(key)
+		}()
+	}
 }
 
 func burst(client *ticketlock.Client, count int) result {

@@ -12,6 +12,8 @@ import java.util.Locale;
 import java.util.UUID;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Supplier;
@@ -40,6 +42,7 @@ final class Bench {
   private static final long WARM_UP_STEP_MS = 2_000;
 
   private static final int WARM_UP_STEPS_MAX = 12;
+  private static final int WARM_UP_WORKERS = 64;
   private static final long POLL_MS = 1;
   private static final long TTL_MS = 30_000;
   private static final long STACK_BYTES = 256 * 1024;
@@ -73,6 +76,7 @@ final class Bench {
                     count(task[3]),
                     count(task[4]),
                     Double.parseDouble(task[5]));
+            case "serve" -> serve(service(task[1], task[2]));
             case "burst" -> burst(new Client(task[1]), count(task[2]));
             case "hold" ->
                 hold(
@@ -173,6 +177,29 @@ final class Bench {
         durations.length / seconds,
         "median_microseconds",
         durations[durations.length / 2] / 1e3);
+  }
+
+  private static String serve(Supplier<Pair> service)
+      throws InterruptedException, ExecutionException {
+    // Let the JIT compiler finish first.
+    pairs(service, WARM_UP_WORKERS, WARM_UP_WORKERS, 0.1);
+
+    ThreadLocal<Pair> pair = ThreadLocal.withInitial(service);
+    ExecutorService threads = Executors.newCachedThreadPool();
+    for (String line = IO.readln(); line != null; line = IO.readln()) {
+      String key = line;
+      threads.execute(
+          () -> {
+            try {
+              pair.get().run(key);
+              System.out.println(key);
+            } catch (InterruptedException | RuntimeException error) {
+              error.printStackTrace();
+              System.exit(1);
+            }
+          });
+    }
+    return "{}";
   }
 
   /** Returns the time of its end. */

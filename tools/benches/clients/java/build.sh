@@ -11,6 +11,6 @@ rm -rf "$output"/{checksum,classes,dependency}
 
 MAVEN_OPTS="-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn --batch-mode --quiet -Dticketlock.output="$output" dependency:copy-dependencies
 path=$(printf '%s:' "$output"/{client/classes,client/dependency/*.jar,dependency/*.jar})$output/classes
-javac -J-XX:TieredStopAtLevel=1 -proc:none -Xlint:all,-classfile,-path -Werror --release 17 -d "$output/classes" -cp "$path" ./*.java
+javac -J-XX:TieredStopAtLevel=1 -proc:none -Xlint:all,-classfile,-path -Werror --release 25 -d "$output/classes" -cp "$path" ./*.java
 echo "-cp \"$path\"" >"$output/options"
 echo "$checksum" >"$output/checksum"

@@ -4,6 +4,7 @@
 // millisecond. The rival `autopipelining` is the same with automatic pipelining, which sends the commands of all workers together.
 
 import { randomUUID } from "node:crypto";
+import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Redis } from "ioredis";
@@ -49,6 +50,20 @@ async function redis(
   };
 }
 
+function connect(service: string, address: string): Promise<Pair> {
+  return service === "ticketlock"
+    ? ticketlock(address)
+    : redis(address, service === "autopipelining");
+}
+
+async function serve(service: string, address: string): Promise<Result> {
+  const pair = await connect(service, address);
+  for await (const key of createInterface({ input: process.stdin })) {
+    void pair(key).then(() => process.stdout.write(`${key}\n`));
+  }
+  return {};
+}
+
 async function pairs(
   service: string,
   address: string,
@@ -56,10 +71,7 @@ async function pairs(
   keys: string,
   seconds: string,
 ): Promise<Result> {
-  const pair =
-    service === "ticketlock"
-      ? await ticketlock(address)
-      : await redis(address, service === "autopipelining");
+  const pair = await connect(service, address);
   const start = performance.now() + WARM_UP_MS;
   const end = start + Number(seconds) * 1000;
   const durations: number[] = [];
@@ -130,6 +142,7 @@ function times<T>(
 const [task, ...parameters] = process.argv.slice(2);
 const tasks: Record<string, (...parameters: string[]) => Promise<Result>> = {
   pairs,
+  serve,
   burst,
   hold,
 };
