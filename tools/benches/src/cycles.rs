@@ -1,5 +1,6 @@
 //! Generates lock/unlock cycles in a closed or an open loop, and times them.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -102,7 +103,7 @@ impl Load {
         // A thread starts the cycles, because tokio's timers have a resolution of one millisecond.
         let start_cycles = move || {
             let prefix = fastrand::u32(..);
-            let mut tasks = JoinSet::new();
+            let (sender, results) = mpsc::channel();
             let mut due = Instant::now();
             for (number, mut locker) in lockers.iter().cycle().cloned().enumerate() {
                 let gap_seconds = -(1.0 - fastrand::f64()).ln() / f64::from(rate);
@@ -112,17 +113,20 @@ impl Load {
                 }
 
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                let cycle = async move {
-                    locker.cycle(&format!("bench/{prefix:x}/{number}"), self.hold).await?;
-                    anyhow::Ok((due >= begin).then(|| due.elapsed()))
-                };
-                tasks.spawn_on(cycle, &runtime);
+                let sender = sender.clone();
+                runtime.spawn(async move {
+                    let result = locker.cycle(&format!("bench/{prefix:x}/{number}"), self.hold).await;
+                    if due >= begin || result.is_err() {
+                        let _ = sender.send(result.map(|()| due.elapsed()));
+                    }
+                });
             }
-            tasks
-        };
 
-        let results = spawn_blocking(start_cycles).await?.join_all().await;
-        results.into_iter().filter_map(Result::transpose).collect()
+            drop(sender);
+            // Order: the channel has no waiting receiver until now, so finishing a cycle wakes no thread.
+            results.into_iter().collect()
+        };
+        spawn_blocking(start_cycles).await?
     }
 }
 
