@@ -14,6 +14,10 @@ pub fn printable(text: &str) -> String {
 /// Escapes the characters that [`printable`] replaces in a line of JSON. Its strings keep their content.
 #[must_use]
 pub fn printable_json(json: &str) -> String {
+    if json.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return json.to_owned();
+    }
+
     let mut text = String::with_capacity(json.len());
     for letter in json.chars() {
         if is_printable(letter) {

@@ -1,6 +1,6 @@
 //! Permissions, rules, and sets of tokens and rules, whether they come from the access file or from the store.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use ring::digest::SHA256;
@@ -64,7 +64,7 @@ impl Action {
 }
 
 /// A [`Permission`] or an [`Action`] in a rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Allowed {
     Acquire,
@@ -103,7 +103,7 @@ impl From<Action> for Allowed {
     }
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Rule {
     pub(super) identity: String,
@@ -151,8 +151,9 @@ impl AccessRules {
     pub(super) fn without(&self, other: &Self) -> Self {
         let mut tokens = self.tokens.clone();
         tokens.retain(|hash, _| !other.tokens.contains_key(hash));
+        let other_rules = HashSet::<&Rule>::from_iter(&other.rules);
         let mut rules = self.rules.clone();
-        rules.retain(|rule| !other.rules.contains(rule));
+        rules.retain(|rule| !other_rules.contains(rule));
         Self::new(tokens, rules)
     }
 }

@@ -16,7 +16,7 @@ use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use ticketlock_proto::task_group::TaskGroup;
+use ticketlock_proto::task_group::{TaskGroup, only_in_task};
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -140,7 +140,8 @@ impl Transport {
         let responding: BoxFuture<'static, Result<Response<Body>, Infallible>> = match &self.locks {
             _ if has_oversized_headers(&request, self.service.config()) => Box::pin(async { Ok(headers_too_large()) }),
             Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
-            _ => self.routes.clone().call(request.map(Body::new)),
+            // These calls must not run on the journal writer's thread: they can take long, or block on the audit log.
+            _ => Box::pin(only_in_task(self.routes.clone().call(request.map(Body::new)))),
         };
 
         async move {

@@ -38,11 +38,11 @@ pub(crate) use settings::IssuerKeys;
 pub use settings::StoredAccess;
 pub(crate) use shard_records::shrink_if_sparse;
 pub use sizes::change_bytes;
-pub(crate) use types::WakeFn;
 pub use types::{
     AcquiredShard, BoxFuture, Commit, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, StoreError,
     StoreLoad, StoreStatus, StoredHistory, StoredPause,
 };
+pub(crate) use types::{WakeFn, WakeOn};
 
 /// Stores the records of all shards. Each shard has one writer at a time.
 ///

@@ -187,7 +187,15 @@ pub struct CommitCallback(Option<ReportFn>);
 
 type ReportFn = Box<dyn FnOnce(Result<(), StoreError>) -> Option<WakeFn> + Send>;
 /// Wakes the receiver so that it processes the results reported so far.
-pub(crate) type WakeFn = Box<dyn FnOnce()>;
+pub(crate) type WakeFn = Box<dyn FnOnce(WakeOn) + Send>;
+
+/// Where a receiver processes commit results.
+#[derive(Clone, Copy)]
+pub(crate) enum WakeOn {
+    Task,
+    /// The receiver locks shards, so the caller must not hold any mutex.
+    ThisThread,
+}
 
 impl CommitCallback {
     /// Creates a callback that calls `report` once.
@@ -214,7 +222,7 @@ impl CommitCallback {
 
     pub fn report(self, result: Result<(), StoreError>) {
         if let Some(wake) = self.report_without_wake(result) {
-            wake();
+            wake(WakeOn::Task);
         }
     }
 
@@ -231,7 +239,7 @@ impl Drop for CommitCallback {
     fn drop(&mut self) {
         let Some(report) = self.0.take() else { return };
         if let Some(wake) = report(Err(unreported())) {
-            wake();
+            wake(WakeOn::Task);
         }
     }
 }

@@ -49,5 +49,6 @@ pub(crate) use shuttle::sync::mpsc;
 pub(crate) use std::sync::mpsc;
 
 pub use std::sync::atomic::Ordering;
+pub(crate) use ticketlock_proto::task_group::poll_woken_here;
 // Tokio's mutex never blocks a thread, so it works under the shuttle checker without a replacement.
 pub(crate) use tokio::sync::Mutex as AsyncMutex;

@@ -96,15 +96,37 @@ class DiskTest(unittest.TestCase):
         while not condition():
             self.assertLess(time.monotonic(), end, message)
 
+    def mount_disk(self, size):
+        disk = self.directory() / "disk"
+        disk.mkdir()
+        mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "ticketlock-test", disk], check=False)
+        self.assertEqual(mounted.returncode, 0, "this test needs root, to mount a small file system")
+        self.addCleanup(subprocess.run, ["umount", disk], check=True)
+        return disk
+
+    def largest_log(self, disk_size):
+        """Writes at least 10,000 entries, which must all succeed. Returns the size of the log in MiB."""
+        store = self.mount_disk(disk_size) / "store"
+        server = self.serve(store)
+        while int.from_bytes((store / "progress").read_bytes()[:8], "little") < 10_000:
+            status, output = ticketlock(server, "bench", "pairs", "--workers", "1", "--duration", "1s")
+            self.assertEqual(status, 0, output)
+        self.assertEqual(lock(server, "later")[0], 0)
+        size = (store / LOG).stat().st_size / 2**20
+        self.assertEqual(server.stop(), 0)
+        return size
+
+    def test_the_log_stays_small_on_a_small_disk(self):
+        self.assertLess(self.largest_log("24m"), 5)
+
+    def test_the_log_has_a_limit_on_a_large_disk(self):
+        self.assertAlmostEqual(self.largest_log("1g"), 32, delta=1)
+
     def test_a_full_disk_only_refuses_new_locks(self):
         """While another program fills the disk, locks can be renewed and released, also after a restart. New locks are refused, and none is
         lost.
         """
-        disk = self.directory() / "disk"
-        disk.mkdir()
-        mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "ticketlock-test", disk], check=False)
-        self.assertEqual(mounted.returncode, 0, "this test needs root, to mount a small file system")
-        self.addCleanup(subprocess.run, ["umount", disk], check=True)
+        disk = self.mount_disk("32m")
         server = self.serve(disk / "store")
         tokens = {}
         for key in ("kept", "released"):

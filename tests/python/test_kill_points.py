@@ -59,7 +59,7 @@ CREATION = [
 ]
 
 # Calls of the thread `journal` while the server is under load. For each entry, it writes one or more pages to the WAL, syncs it
-# once, and writes the progress file once. After 1,000 pages, a checkpoint copies them to the database.
+# once, and writes the progress file once. After about 4,000 entries, a checkpoint copies them to the database.
 ENTRIES = [
     Point("write of an entry", "pwrite64", "journal.db-wal", 300, 900),
     Point("sync of an entry", "fdatasync", "journal.db-wal", 100, 300),

@@ -48,7 +48,7 @@ async fn acquire(store: &JournalStore, shard: u32) -> (u64, Records) {
     (acquired.epoch, acquired.records)
 }
 
-fn ticket(number: u64) -> TicketRecord {
+pub(crate) fn ticket(number: u64) -> TicketRecord {
     let spec = Arc::new(LockSpec {
         request_id: Some(RequestId([7; 16])),
         ..LockSpec::exclusive(format!("key/{number}"), "me")

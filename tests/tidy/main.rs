@@ -70,8 +70,13 @@ const LAYERS: &[BannedWords] = &[
     },
     BannedWords {
         within: "src/",
-        // The journal only uses the writer of fields.
-        except: &["src/grpc/", "src/http_api/", "src/store/journal/encode.rs"],
+        // The journal only uses the writer of fields, and `sync` the task groups.
+        except: &[
+            "src/grpc/",
+            "src/http_api/",
+            "src/store/journal/encode.rs",
+            "src/sync/mod.rs",
+        ],
         words: &["ticketlock_proto"],
         why: "only the two APIs may use the generated types",
     },

@@ -139,7 +139,7 @@ fn read_after_header(mut input: impl Read, name: &str) -> anyhow::Result<Vec<u8>
     anyhow::ensure!(
         !content.starts_with(b"redb"),
         "{name} is a backup from version 0.1; convert it with `ticketlock-migrate {} NEW-BACKUP` (see \
-         docs/operate/updates.md)",
+         docs/operate/older-data.md)",
         shell_word(name)
     );
     let header_bytes = prost::decode_length_delimiter(content.as_slice()).unwrap_or(0);

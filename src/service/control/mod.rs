@@ -182,9 +182,11 @@ impl Service {
             Some(view)
         });
         let view = view.await?;
-        let work = view
-            .as_ref()
-            .map_or(0, |view| view.members.len() + view.members_total / 64);
+        let work = view.as_ref().map_or(0, |view| {
+            // A member without a holder is little more than its name.
+            let holders = view.members.iter().filter(|member| member.holder.is_some()).count();
+            1 + holders + view.members.len() / 16 + view.members_total / 64
+        });
         self.pace_reads(work).await;
         Ok(view)
     }

@@ -1,8 +1,8 @@
 //! Submits the changes of queued steps to the store, and handles commit results.
 //!
 //! A store can complete a commit synchronously, or later from any thread. The completion callback only queues the
-//! result, and a single task drains that queue for all shards. The callback therefore never locks a shard, so a busy
-//! shard cannot hold up the store's writes.
+//! result, so it never locks a shard. One function then drains that queue for all shards, either as a task or, if the
+//! store chooses so, on the store's thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use ticketlock_core::types::Time;
 use super::commit_queue::{CommitContent, highest_mark};
 use super::state::{CommitResult, ShardFailure, ShardPhase, ShardRunner, ShardState, panic_message};
 use crate::status::ApiError;
-use crate::store::{Commit, CommitCallback, StoreError, WakeFn};
+use crate::store::{Commit, CommitCallback, StoreError, WakeFn, WakeOn};
 use crate::sync::MutexGuard;
 
 impl ShardRunner {
@@ -80,7 +80,7 @@ impl ShardRunner {
         }
     }
 
-    /// Queues a commit result. If the queue was empty, returns a function that spawns the task that drains it.
+    /// Queues a commit result. If the queue was empty, returns a function that drains it.
     fn add_result(self: Arc<Self>, number: u64, result: Result<(), StoreError>) -> Option<WakeFn> {
         let mut results = self.commit_results.lock();
         results.push(CommitResult {
@@ -94,7 +94,7 @@ impl ShardRunner {
         drop(results);
         let results = Arc::clone(&self.commit_results);
         let clock = self.context.clock;
-        let end_commits = async move {
+        let end_commits = move || {
             let results = take_results(&mut results.lock());
             let now = clock.now();
             for CommitResult { shard, number, result } in results {
@@ -103,7 +103,11 @@ impl ShardRunner {
                 }
             }
         };
-        Some(Box::new(move || self.context.spawn(end_commits)))
+        Some(Box::new(move |on| match on {
+            WakeOn::Task => self.context.spawn(async move { end_commits() }),
+            // As in a task, a panic must not end the thread.
+            WakeOn::ThisThread => drop(catch_unwind(AssertUnwindSafe(end_commits))),
+        }))
     }
 
     /// Handles a commit result. On success, releases the steps of this commit and all earlier ones. On error, fails the

@@ -39,7 +39,7 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
     }
 
     let problem = format!(
-        "it contains a version 0.1 store; convert it with `ticketlock-migrate {}` (see docs/operate/updates.md)",
+        "it contains a version 0.1 store; convert it with `ticketlock-migrate {}` (see docs/operate/older-data.md)",
         dir.display()
     );
     Err(io_error(dir, io::Error::other(problem)))

@@ -23,14 +23,18 @@ const NEW_DATABASE: &str = "journal.db.new";
 const MARKER_ROW: i64 = i64::MAX;
 /// The approximate total size of the entries that one `read` call returns. A larger entry is still returned whole.
 const READ_BYTES: usize = 4 * 1024 * 1024;
-/// The size of the write-ahead log (WAL) that triggers a checkpoint.
-const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Replaces `LOG_BYTES_MAX` with background fsync, where each checkpoint holds up many entries. Bound: the amount of
-/// data that has not been fsynced.
-const UNSYNCED_LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The size of the write-ahead log (WAL) that triggers a checkpoint. A checkpoint blocks the writer for three fsyncs,
+/// so it must be rare enough to stay out of the 99th percentile. Bound: the amount of data that has not been fsynced.
+const LOG_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// On a disk with less than `AMPLE_FREE_BYTES`, each multiple of this size triggers a checkpoint. It is smaller than the
+/// reserve, so that a store whose disk has filled up gets to reuse its WAL.
+const SMALL_LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const AMPLE_FREE_BYTES: u64 = 8 * LOG_BYTES_MAX;
 /// SQLite truncates a larger WAL to this size when it starts reusing the file. The rest is kept because overwriting a
 /// file is faster than extending it.
-const KEPT_LOG_BYTES_MAX: u64 = 2 * UNSYNCED_LOG_BYTES_MAX;
+const KEPT_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX + SMALL_LOG_BYTES_MAX;
+/// The step in which the WAL file is extended ahead of SQLite.
+const GROWTH_BYTES: u64 = 256 * 1024;
 /// A background fsync starts each time this much has been written, which leaves little data for the fsyncs that
 /// requests have to wait for.
 const EARLY_SYNC_BYTES: u64 = 2 * 1024 * 1024;
@@ -113,17 +117,14 @@ impl FileDriver {
         // After a crash, SQLite keeps appending to the previous server's WAL, so count its size too.
         let log_bytes = self.log.file.metadata().map_err(failed)?.len();
         self.log_bytes.store(log_bytes, Ordering::Relaxed);
-        if log_bytes >= self.log_bytes_max() {
+        if log_bytes >= SMALL_LOG_BYTES_MAX {
             self.checkpoint()?;
         }
         Ok(self)
     }
 
-    fn log_bytes_max(&self) -> u64 {
-        match self.unsynced_lease_max() {
-            Some(_) => UNSYNCED_LOG_BYTES_MAX,
-            None => LOG_BYTES_MAX,
-        }
+    fn has_ample_space(&self) -> bool {
+        self.has_reserve() && self.free_bytes().is_some_and(|free| free >= AMPLE_FREE_BYTES)
     }
 
     /// Rewrites and fsyncs the WAL, to ensure that everything SQLite has read from it is on disk.
@@ -191,11 +192,18 @@ impl FileDriver {
 
         let added = entry.len() as u64 + PAGE_BYTES;
         let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
-        let is_log_large = log_bytes >= self.log_bytes_max();
-        let is_early_sync_due = log_bytes / EARLY_SYNC_BYTES > (log_bytes - added) / EARLY_SYNC_BYTES;
+        let is_at_multiple_of = |step: u64| log_bytes / step > (log_bytes - added) / step;
+        let is_log_large =
+            log_bytes >= LOG_BYTES_MAX || (is_at_multiple_of(SMALL_LOG_BYTES_MAX) && !self.has_ample_space());
+        if needs_sync && !is_log_large && is_at_multiple_of(GROWTH_BYTES) && self.has_ample_space() {
+            self.log.extend_to(log_bytes + GROWTH_BYTES).map_err(failed)?;
+        }
+
         if needs_sync || is_log_large || self.log.has_failed() {
             self.sync_log()?;
-        } else if is_early_sync_due && let Some(thread) = &self.sync_thread {
+        } else if is_at_multiple_of(EARLY_SYNC_BYTES)
+            && let Some(thread) = &self.sync_thread
+        {
             thread.request_sync();
         }
 

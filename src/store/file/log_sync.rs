@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
@@ -56,6 +56,21 @@ impl Log {
     pub(super) fn is_deleted(&self) -> bool {
         let is_unlinked = self.file.metadata().is_ok_and(|file| file.nlink() == 0);
         is_unlinked && matches!(self.directory.path().join(LOG).try_exists(), Ok(false))
+    }
+
+    /// Appends zeros until the file has at least `length` bytes. An fsync takes twice as long if it also has to persist
+    /// newly allocated blocks, so it is faster to allocate them for many entries at once. SQLite ignores the zeros,
+    /// because they are not a valid frame.
+    ///
+    /// Order: SQLite must not write to the WAL during this call.
+    pub(super) fn extend_to(&self, length: u64) -> io::Result<()> {
+        let end = self.file.metadata()?.len();
+        let zeros = vec![0; length.saturating_sub(end) as usize];
+        match self.file.write_all_at(&zeros, end) {
+            // SQLite reports a full disk once it needs the space.
+            Err(error) if is_out_of_space(&error) => Ok(()),
+            written => written,
+        }
     }
 
     /// Makes all data written before this call durable.

@@ -1,26 +1,42 @@
-//! Adaptive commit delay: decides whether the writer waits for more requests before it starts the next entry.
+//! Adaptive commit delay: decides whether the writer waits for the releases of the locks that it has just granted.
 //!
-//! Busy clients send their next request as soon as they get a reply. If the writer started again immediately, they
-//! would just miss that entry, and would split into small batches that each pay for an fsync.
-//!
-//! Waiting is useless if clients are far away or send requests at their own pace, so timeouts suspend it.
+//! After a short critical section, the release arrives one round trip after the grant. If the writer had started its
+//! next entry by then, the release would wait for that entry's fsync and then for its own. Waiting for it first delays
+//! the queued requests, which pays off only if it arrives well within the time of an fsync. So the writer compares the
+//! gain and the cost of each delay, and losses suspend it.
 
 use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-/// Smaller batches never wait, so sequential single-key requests on a lightly loaded server are not delayed.
-const REQUESTS_MIN: usize = 8;
-/// The timeout as a multiple of the previous write's duration. The faster the store, the less a larger batch saves.
-const TIMEOUT_FACTOR: u32 = 5;
-/// Bound: the maximum timeout. Tokio's timer can add about a millisecond.
-const TIMEOUT_MAX: Duration = Duration::from_millis(2);
-/// A wait that times out adds this multiple of its duration to the backoff.
+/// Bound: the longest delay. Tokio's timer can add about a millisecond. Time stands still in the shuttle checker, so a
+/// delay would never time out there.
+const TIMEOUT_MAX: Duration = Duration::from_millis(if cfg!(feature = "shuttle") { 0 } else { 2 });
+/// A delay adds this multiple of its loss per request to the backoff, or subtracts this multiple of its gain.
 ///
-/// Bound: in the long run, such waits take 1/32 of the writer's time.
-const BACKOFF_FACTOR: u32 = 32;
-/// Waiting is only suspended while the backoff exceeds this, so occasional timeouts have no effect.
-const BACKOFF_TOLERATED: Duration = Duration::from_millis(200);
+/// Bound: in the long run, delays that do not pay off take less than 1% of the writer's time.
+const BACKOFF_FACTOR: u32 = 512;
+/// Delays are only suspended while the backoff exceeds this, so occasional losses have no effect.
+const BACKOFF_TOLERATED: Duration = Duration::from_secs(4);
+
+/// The releases that may follow a durable write.
+#[derive(Clone, Copy)]
+pub(super) struct ExpectedReleases {
+    /// The number of queued releases once all have arrived.
+    pub(super) count: usize,
+    /// When the write was acknowledged.
+    pub(super) since: Time,
+    pub(super) write_time: Duration,
+}
+
+/// A delay that has ended.
+pub(super) struct Delay {
+    pub(super) waited: Duration,
+    /// The number of requests that were queued when it started.
+    pub(super) delayed: usize,
+    /// The number of requests that arrived meanwhile.
+    pub(super) joined: usize,
+}
 
 #[derive(Default)]
 pub(super) struct CommitDelay {
@@ -28,18 +44,22 @@ pub(super) struct CommitDelay {
 }
 
 impl CommitDelay {
-    /// Returns how long to wait for a batch of `expected` requests, or `None` if the writer should not wait.
-    pub(super) fn timeout(&self, expected: usize, write_time: Duration, now: Time) -> Option<Duration> {
-        if expected < REQUESTS_MIN || self.backoff_until > now.after(BACKOFF_TOLERATED) {
-            return None;
-        }
-        Some(TIMEOUT_MAX.min(write_time * TIMEOUT_FACTOR))
+    /// Returns until when to wait for the releases, or `None` if the writer should not wait.
+    pub(super) fn deadline(&self, expected: ExpectedReleases, now: Time) -> Option<Time> {
+        let deadline = expected.since.after(TIMEOUT_MAX.min(expected.write_time));
+        let is_suspended = self.backoff_until > now.after(BACKOFF_TOLERATED);
+        (now < deadline && !is_suspended).then_some(deadline)
     }
 
-    /// Records a wait that reached its timeout.
-    pub(super) fn back_off(&mut self, waited: Duration, now: Time) {
+    /// Records what a delay has achieved. Without it, the requests that joined would have been written one
+    /// `write_time` after it started. Random arrivals alone therefore result in a loss on average.
+    pub(super) fn record(&mut self, delay: &Delay, write_time: Duration, now: Time) {
         // Cap the wait. Anything longer means that the process stalled, which says nothing about the clients.
-        let wasted = waited.min(2 * TIMEOUT_MAX);
-        self.backoff_until = self.backoff_until.max(now).after(wasted * BACKOFF_FACTOR);
+        let waited = delay.waited.min(2 * TIMEOUT_MAX);
+        let joined_share = delay.joined as f64 / (delay.joined + delay.delayed).max(1) as f64;
+        let gain = write_time.mul_f64(joined_share);
+
+        let backoff = self.backoff_until.since(now) + waited * BACKOFF_FACTOR;
+        self.backoff_until = now.after(backoff.saturating_sub(gain * BACKOFF_FACTOR));
     }
 }

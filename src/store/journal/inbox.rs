@@ -1,5 +1,6 @@
 //! The queue of requests from the shards to the journal writer.
 
+use ticketlock_core::record::Change;
 use ticketlock_core::types::Time;
 
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
@@ -48,6 +49,13 @@ impl WriterRequest {
             _ => 0,
         }
     }
+
+    /// Returns the number of holds and waits that the request ends.
+    fn releases(&self) -> usize {
+        let Self::Commit { changes, .. } = self else { return 0 };
+        let is_release = |change: &&Change| matches!(change, Change::DeleteTicket { .. });
+        changes.changes.iter().filter(is_release).count()
+    }
 }
 
 /// The requests that the writer has not taken yet, and the backlog of changes that it has not written yet.
@@ -63,9 +71,18 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct InboxState {
     requests: Vec<WriterRequest>,
-    /// The queue length at which to wake the writer. Reset to zero when the writer is woken.
-    wake_at: usize,
+    /// The sum of [`WriterRequest::releases`] for `requests`.
+    releases: usize,
+    /// The value of `releases` from which a new request wakes the writer, or `None` if the writer is not waiting.
+    wake_at: Option<usize>,
     is_closed: bool,
+}
+
+/// The number of queued requests, and of the releases in them.
+#[derive(Clone, Copy)]
+pub(super) struct Queued {
+    pub(super) requests: usize,
+    pub(super) releases: usize,
 }
 
 impl Inbox {
@@ -80,6 +97,7 @@ impl Inbox {
 
     /// Queues a request. If the store is closed, the request is dropped, and its sender sees an unknown outcome.
     pub(super) fn push(&self, request: WriterRequest) {
+        let releases = request.releases();
         let mut state = self.state.lock();
         if state.is_closed {
             drop(state);
@@ -87,8 +105,9 @@ impl Inbox {
         }
         self.backlog.fetch_add(request.bytes(), Ordering::Relaxed);
         state.requests.push(request);
-        if state.requests.len() == state.wake_at {
-            state.wake_at = 0;
+        state.releases += releases;
+        if state.wake_at.is_some_and(|wanted| state.releases >= wanted) {
+            state.wake_at = None;
             drop(state);
             self.added.notify_one();
         }
@@ -107,24 +126,26 @@ impl Inbox {
         std::mem::take(&mut state.requests)
     }
 
-    /// Waits for a request until `deadline`, then moves all queued requests into `requests`, which must be empty.
-    /// Returns false if the store is closed and the queue was empty.
-    pub(super) async fn take(&self, requests: &mut Vec<WriterRequest>, clock: &Clock, deadline: Time) -> bool {
-        self.wait_for(1, clock, deadline).await;
+    /// Moves all queued requests into `requests`, which must be empty. Returns false if the store is closed and the
+    /// queue was empty.
+    pub(super) fn take(&self, requests: &mut Vec<WriterRequest>) -> bool {
         let mut state = self.state.lock();
         std::mem::swap(&mut state.requests, requests);
+        state.releases = 0;
+        state.wake_at = None;
         !requests.is_empty() || !state.is_closed
     }
 
-    /// Waits until `count` requests are queued, the store is closed, or `deadline` has passed.
-    pub(super) async fn wait_for(&self, count: usize, clock: &Clock, deadline: Time) {
+    /// Waits until the queue is not empty and has at least this number of `releases`, the store is closed, or
+    /// `deadline` has passed.
+    pub(super) async fn wait_for(&self, releases: usize, clock: &Clock, deadline: Time) {
         loop {
             {
                 let mut state = self.state.lock();
-                if state.requests.len() >= count || state.is_closed {
+                if (!state.requests.is_empty() && state.releases >= releases) || state.is_closed {
                     return;
                 }
-                state.wake_at = count;
+                state.wake_at = Some(releases);
             }
             if !clock.run_until(deadline, self.added.notified()).await {
                 return;
@@ -132,8 +153,12 @@ impl Inbox {
         }
     }
 
-    pub(super) fn queued(&self) -> usize {
-        self.state.lock().requests.len()
+    pub(super) fn queued(&self) -> Queued {
+        let state = self.state.lock();
+        Queued {
+            requests: state.requests.len(),
+            releases: state.releases,
+        }
     }
 
     /// Subtracts `bytes` from the backlog. Call this for all dequeued changes once they are written or rejected.

@@ -254,6 +254,11 @@ impl LiveRecords {
         }
     }
 
+    /// Returns the number of grants since the last committed entry.
+    pub(super) fn uncommitted_grants(&self) -> usize {
+        self.uncommitted_grants.len()
+    }
+
     /// Call this once the store has committed all entries so far.
     pub(super) fn note_grants_committed(&mut self) {
         self.uncommitted_grants.clear();

@@ -1,20 +1,25 @@
-//! The commit delay merges the batches of busy clients, and costs other clients little or nothing.
+//! The commit delay lets prompt releases share the next fsync, and costs other clients little or nothing.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use ticketlock::internals::store::journal::JournalStore;
+use ticketlock_core::record::Change;
+use ticketlock_core::types::{TicketEnd, TicketId};
 use tokio::time::{Instant, sleep};
 
 use super::{TestJournal, acquire, commit};
+use crate::file::ticket;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
-const FSYNC: Duration = Duration::from_millis(5);
+const FSYNC: Duration = Duration::from_millis(10);
 
 struct Server {
     journal: TestJournal,
     store: JournalStore,
     epoch: u64,
+    last_ticket: Cell<u64>,
 }
 
 impl Server {
@@ -23,65 +28,96 @@ impl Server {
         journal.state().sync_time = FSYNC;
         let store = journal.start_server(1).await;
         let (epoch, _) = acquire(&store).await;
-        Self { journal, store, epoch }
+        Self {
+            journal,
+            store,
+            epoch,
+            last_ticket: Cell::new(0),
+        }
     }
 
-    /// Sends `count` commits at once, and returns their latency.
-    async fn burst(&self, count: usize) -> Duration {
+    /// Returns the latency of a commit.
+    async fn commit(&self, change: Change) -> Duration {
         let started = Instant::now();
-        for result in join_all((0..count).map(|_| commit(&self.store, self.epoch, Vec::new()))).await {
-            result.expect("the commit succeeds");
-        }
+        let result = commit(&self.store, self.epoch, vec![change]).await;
+        result.expect("the commit succeeds");
         started.elapsed()
     }
 
-    /// Runs two groups of clients that start out of step, and returns the number of entries that they needed.
-    async fn run_busy_clients(&self, rounds: usize) -> usize {
-        let before = self.journal.state().attempts.len();
-        let group = async |offset| {
-            sleep(offset).await;
-            for _ in 0..rounds {
-                self.burst(8).await;
-                sleep(MILLISECOND).await;
-            }
+    /// Locks a new key, and releases it `hold` later. Returns the time that both commits took.
+    async fn cycle(&self, hold: Duration) -> Duration {
+        // Even tickets are holders.
+        self.last_ticket.update(|last| last + 2);
+        let number = self.last_ticket.get();
+        let locking = self.commit(Change::PutTicket(Box::new(ticket(number)))).await;
+
+        sleep(hold).await;
+        let release = Change::DeleteTicket {
+            ticket: TicketId(number),
+            end: TicketEnd::default(),
+            cause: None,
         };
-        tokio::join!(group(Duration::ZERO), group(2 * MILLISECOND));
-        self.journal.state().attempts.len() - before
+        locking + self.commit(release).await
+    }
+
+    /// Starts 5,000 cycles at random times, 3 ms apart on average, and returns their mean commit time in fsyncs.
+    async fn run_arrivals(&self, hold: impl Fn(&mut fastrand::Rng) -> Duration) -> f64 {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut offset = Duration::ZERO;
+        let cycles = (0..5_000).map(|_| {
+            offset += MILLISECOND * random.u32(0..=6);
+            let (offset, hold) = (offset, hold(&mut random));
+            async move {
+                sleep(offset).await;
+                self.cycle(hold).await
+            }
+        });
+        let times = join_all(cycles).await;
+        times.iter().sum::<Duration>().div_duration_f64(FSYNC) / times.len() as f64
     }
 }
 
+/// Goal: clients in a closed loop that start out of step end up sharing each entry.
 #[tokio::test(start_paused = true)]
 async fn busy_clients_share_one_entry_per_round() {
     let server = Server::start().await;
-    assert_eq!(server.run_busy_clients(100).await, 101);
+    let before = server.journal.state().attempts.len();
+    let client = async |number| {
+        sleep(MILLISECOND * number).await;
+        for _ in 0..100 {
+            server.cycle(MILLISECOND).await;
+            sleep(MILLISECOND).await;
+        }
+    };
+    join_all((0..16).map(client)).await;
+
+    let entries = server.journal.state().attempts.len() - before;
+    assert!(entries <= 202, "{entries}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_batch_does_not_delay_the_next_request() {
+async fn a_lone_client_is_not_delayed() {
     let server = Server::start().await;
-    server.burst(7).await;
-    assert_eq!(server.burst(1).await, FSYNC);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_delay_ends_when_the_batch_is_complete_or_after_the_timeout() {
-    let server = Server::start().await;
-    server.burst(8).await;
-    assert_eq!(server.burst(8).await, FSYNC);
-    assert_eq!(server.burst(1).await, FSYNC + 2 * MILLISECOND);
-}
-
-#[tokio::test(start_paused = true)]
-async fn timeouts_suspend_the_delay_temporarily() {
-    let server = Server::start().await;
-    let started = Instant::now();
-    let mut wasted = Duration::ZERO;
-    for _ in 0..1000 {
-        server.burst(8).await;
-        wasted += server.burst(1).await - FSYNC;
+    for _ in 0..10 {
+        assert_eq!(server.cycle(MILLISECOND).await, 2 * FSYNC);
     }
-    assert!(wasted < started.elapsed() / 30, "{wasted:?} of {:?}", started.elapsed());
+}
 
-    sleep(100 * MILLISECOND).await;
-    assert_eq!(server.run_busy_clients(100).await, 101);
+/// Goal: under random arrivals, a prompt release needs one fsync instead of two. A lock needs one and a half.
+#[tokio::test(start_paused = true)]
+async fn prompt_releases_join_the_next_entry() {
+    let server = Server::start().await;
+    let fsyncs = server.run_arrivals(|_| MILLISECOND).await;
+    assert!(fsyncs < 2.7, "{fsyncs}");
+}
+
+/// Goal: with long critical sections, both commits take one and a half fsyncs, as without a delay. It resumes when it pays off again.
+#[tokio::test(start_paused = true)]
+async fn random_releases_suspend_the_delay_temporarily() {
+    let server = Server::start().await;
+    let fsyncs = server.run_arrivals(|random| MILLISECOND * random.u32(50..150)).await;
+    assert!(fsyncs < 3.15, "{fsyncs}");
+
+    let fsyncs = server.run_arrivals(|_| MILLISECOND).await;
+    assert!(fsyncs < 2.75, "{fsyncs}");
 }

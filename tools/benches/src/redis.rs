@@ -189,7 +189,10 @@ impl Locker for RedisLocker {
         let mut set = redis::cmd("SET");
         set.arg(key).arg(&token).arg("NX").arg("PX").arg(30_000);
         let set: Option<String> = set.query_async(&mut self.connection).await?;
-        anyhow::ensure!(set.is_some(), "{key} is already locked, although no other cycle uses it");
+        anyhow::ensure!(
+            set.is_some(),
+            "{key} is already locked, although no other cycle uses it"
+        );
 
         work(hold).await;
         let unlock = self.unlock.command(key, &token);

@@ -80,9 +80,7 @@ impl StubLocker {
         let response = responses.message().await?;
         match response.and_then(|response| response.event) {
             Some(Event::Granted(granted)) => Ok(granted),
-            other => anyhow::bail!(
-                "{key} was not granted, although no other worker uses it: {other:?}"
-            ),
+            other => anyhow::bail!("{key} was not granted, although no other worker uses it: {other:?}"),
         }
     }
 
@@ -115,10 +113,7 @@ impl StubLocker {
         };
         let request = with_timeout(request, UNARY_TIMEOUT);
         let result = self.locks.unlock(request).await?.into_inner().result();
-        anyhow::ensure!(
-            result == UnlockResult::Released,
-            "{key} was not released: {result:?}"
-        );
+        anyhow::ensure!(result == UnlockResult::Released, "{key} was not released: {result:?}");
         Ok(())
     }
 }

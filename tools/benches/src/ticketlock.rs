@@ -61,7 +61,13 @@ pub async fn measure_in_process(
     results: &mut Results,
 ) -> anyhow::Result<()> {
     for workers in [64, 512] {
-        let cycles = sessions::run_cycles(endpoint, Call::Guard, SessionRuntime::Shared, Load::new(workers, duration)).await?;
+        let cycles = sessions::run_cycles(
+            endpoint,
+            Call::Guard,
+            SessionRuntime::Shared,
+            Load::new(workers, duration),
+        )
+        .await?;
         results.add(
             &format!("{label} pairs/s, {workers} workers, shared runtime"),
             cycles.per_second(),

@@ -2,8 +2,8 @@
 //! the journal, streams, sessions and the shutdown.
 //!
 //! At each use of a mutex, a channel or a task, the checker (shuttle) chooses the thread or task that continues. Time stands
-//! still, so timeouts cannot hide a request that would wait forever. Keep fewer than eight commits in flight, because the
-//! commit delay for larger batches relies on a timer.
+//! still, so timeouts cannot hide a request that would wait forever. The commit delay is disabled, because it relies on a
+//! timer.
 //!
 //! Run the tests with `cargo test -p ticketlock-fuzz --features shuttle --test interleavings`.
 //!

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use crate::store::journal::commit_delay::CommitDelay;
+use crate::store::journal::commit_delay::{CommitDelay, Delay, ExpectedReleases};
 use crate::store::journal::driver::JournalDriver;
 use crate::store::journal::entry::{EntryHeader, EntryId, WriterState};
 use crate::store::journal::fork::find_fork;
@@ -39,13 +39,6 @@ const TRIM_BYTES: usize = 128 * 1024;
 /// entry. A starved host could otherwise be copying a large store for longer than the failover timeout.
 const COPIED_RECORDS_MAX: usize = 50_000;
 
-/// The outcome of a durable write, from which the writer predicts the next batch.
-struct SyncedWrite {
-    took: Duration,
-    /// The number of commits that the write acknowledged, plus the requests queued behind it.
-    concurrency: usize,
-}
-
 /// The writer while this server is active.
 pub(in crate::store::journal) struct Active<D> {
     pub(super) writer: Writer<D>,
@@ -62,6 +55,8 @@ pub(in crate::store::journal) struct Active<D> {
     /// When the last append succeeded, or when this server became active if that is later.
     appended_at: Time,
     commit_delay: CommitDelay,
+    /// Set from a durable write with grants until the next requests are taken.
+    expected_releases: Option<ExpectedReleases>,
     /// Bytes written since old entries were last deleted.
     untrimmed_bytes: usize,
     /// True if the current entry must be fsynced before it is acknowledged.
@@ -116,6 +111,7 @@ impl<D: JournalDriver> Active<D> {
             serving_since: Time::NEVER,
             appended_at: now,
             commit_delay: CommitDelay::default(),
+            expected_releases: None,
             untrimmed_bytes: 0,
             needs_sync: true,
             is_synced: true,
@@ -193,12 +189,11 @@ impl<D: JournalDriver> Active<D> {
                         .finish(requests.iter().map(WriterRequest::bytes).sum());
                     return stop;
                 }
-                Ok(_) if !is_open => {
+                Ok(()) if !is_open => {
                     self.writer.driver.finish();
                     return Stop::Closed;
                 }
-                Ok(Some(write)) if requests.is_empty() => self.wait_for_batch(write).await,
-                Ok(_) => {}
+                Ok(()) => {}
             }
         }
     }
@@ -214,7 +209,11 @@ impl<D: JournalDriver> Active<D> {
         } else {
             Time::NEVER
         };
-        let is_open = self.writer.inbox.take(requests, &clock, deadline).await;
+        self.writer.inbox.wait_for(0, &clock, deadline).await;
+        if let Some(expected) = self.expected_releases.take() {
+            self.wait_for_releases(expected).await;
+        }
+        let is_open = self.writer.inbox.take(requests);
 
         if is_opening && requests.is_empty() {
             requests.push(WriterRequest::Heartbeat);
@@ -244,40 +243,38 @@ impl<D: JournalDriver> Active<D> {
     }
 
     /// Writes one entry for `requests`, and then answers the backup requests among them.
-    async fn handle_batch(
-        &mut self,
-        requests: &mut Vec<WriterRequest>,
-        is_shutdown: bool,
-    ) -> Result<Option<SyncedWrite>, Stop> {
+    async fn handle_batch(&mut self, requests: &mut Vec<WriterRequest>, is_shutdown: bool) -> Result<(), Stop> {
         let is_backup = |request: &mut WriterRequest| matches!(request, WriterRequest::Backup(_));
         let backups: Vec<_> = requests.extract_if(.., is_backup).collect();
-        let written = self.write_monitored_entry(requests, is_shutdown).await?;
-        self.send_backups(backups).await?;
-        Ok(written)
+        self.write_monitored_entry(requests, is_shutdown).await?;
+        self.send_backups(backups).await
     }
 
     async fn write_heartbeat(&mut self) -> Result<(), Stop> {
         let mut heartbeat = vec![WriterRequest::Heartbeat];
-        self.write_monitored_entry(&mut heartbeat, false).await?;
-        Ok(())
+        self.write_monitored_entry(&mut heartbeat, false).await
     }
 
-    /// Gives the clients that were just answered a chance to join the next entry.
-    async fn wait_for_batch(&mut self, previous: SyncedWrite) {
-        let started = self.writer.clock.now();
-        let Some(timeout) = self.commit_delay.timeout(previous.concurrency, previous.took, started) else {
+    /// Gives the holders of the locks that were just granted a chance to release them in the next entry.
+    async fn wait_for_releases(&mut self, expected: ExpectedReleases) {
+        let Writer { inbox, clock, .. } = &self.writer;
+        let before = inbox.queued();
+        let started = clock.now();
+        if before.releases >= expected.count {
+            return;
+        }
+        let Some(deadline) = self.commit_delay.deadline(expected, started) else {
             return;
         };
-        let deadline = started.after(timeout);
-        self.writer
-            .inbox
-            .wait_for(previous.concurrency, &self.writer.clock, deadline)
-            .await;
+        inbox.wait_for(expected.count, clock, deadline).await;
 
-        let now = self.writer.clock.now();
-        if now >= deadline {
-            self.commit_delay.back_off(now.since(started), now);
-        }
+        let now = clock.now();
+        let delay = Delay {
+            waited: now.since(started),
+            delayed: before.requests,
+            joined: inbox.queued().requests.saturating_sub(before.requests),
+        };
+        self.commit_delay.record(&delay, expected.write_time, now);
     }
 
     /// Like [`write_entry`](Self::write_entry), but raises the hanging-commit warning if the write takes too long.
@@ -285,20 +282,15 @@ impl<D: JournalDriver> Active<D> {
         &mut self,
         requests: &mut Vec<WriterRequest>,
         is_shutdown: bool,
-    ) -> Result<Option<SyncedWrite>, Stop> {
+    ) -> Result<(), Stop> {
         self.writer.status.write_times.lock().busy_since = Some(self.writer.clock.now());
         let written = self.write_entry(requests, is_shutdown).await;
         self.writer.status.write_times.lock().busy_since = None;
         written
     }
 
-    /// Writes one entry for all `requests`, and replies to them once it is committed. Returns `None` if there was
-    /// nothing to write, or if the entry was acknowledged without an fsync.
-    async fn write_entry(
-        &mut self,
-        requests: &mut Vec<WriterRequest>,
-        is_shutdown: bool,
-    ) -> Result<Option<SyncedWrite>, Stop> {
+    /// Writes one entry for all `requests`, and replies to them once it is committed.
+    async fn write_entry(&mut self, requests: &mut Vec<WriterRequest>, is_shutdown: bool) -> Result<(), Stop> {
         if let Some(reason) = find_fork(requests, &self.newest) {
             // The caller expects this entry's requests to be consumed, also after an error.
             requests.clear();
@@ -335,7 +327,7 @@ impl<D: JournalDriver> Active<D> {
         }
         if replies.is_empty() && !self.needs_sync {
             self.live.cancel_entry();
-            return Ok(None);
+            return Ok(());
         }
 
         self.live.compact(&mut self.changes);
@@ -352,6 +344,7 @@ impl<D: JournalDriver> Active<D> {
 
         let earlier_low = self.newest.low;
         let bytes = self.entry.len();
+        let grants = self.live.uncommitted_grants();
         let started = self.writer.clock.now();
         let appended = self.append_and_confirm(header).await;
         let took = self.writer.record_write_time(started);
@@ -364,15 +357,18 @@ impl<D: JournalDriver> Active<D> {
             self.writer.settings.publish_access(&self.live.access.value);
         }
 
-        // Order: count before replying, so that no client is counted twice.
-        let commits = replies.iter().filter(|reply| matches!(reply, PendingReply::Commit(_)));
-        let concurrency = commits.count() + self.writer.inbox.queued();
-        self.send_replies(replies);
+        // Order: count before replying, so that no release is counted twice.
+        self.expected_releases = (self.is_synced && grants > 0).then(|| ExpectedReleases {
+            count: self.writer.inbox.queued().releases + grants,
+            since: self.appended_at,
+            write_time: took,
+        });
+        self.send_replies(replies).await;
         self.trim_if_due(earlier_low, id).await;
         if self.writer.driver.is_shared() && took >= FAILOVER_TIMEOUT / 2 {
             self.writer.clock.sleep(FOLLOW_UP_DELAY).await;
         }
-        Ok(self.is_synced.then_some(SyncedWrite { took, concurrency }))
+        Ok(())
     }
 
     /// Removes the history queries from `requests` and answers them.
@@ -462,7 +458,7 @@ impl<D: JournalDriver> Active<D> {
     }
 
     /// Sends the replies for a committed entry. If any of them acquires a shard, `serving_since` is reset.
-    fn send_replies(&mut self, replies: Vec<PendingReply>) {
+    async fn send_replies(&mut self, replies: Vec<PendingReply>) {
         if replies.iter().any(|reply| matches!(reply, PendingReply::Acquire(..))) {
             self.serving_since = self.writer.clock.now();
             // Resetting `serving_since` has moved the active time backward, so update the driver's copy. With the old,
@@ -470,11 +466,7 @@ impl<D: JournalDriver> Active<D> {
             self.writer.driver.set_active_time(self.active_time());
         }
 
-        // Order: report all results before waking any receiver, so that receivers can send their events in one batch.
-        let wakes: Vec<_> = replies.into_iter().filter_map(PendingReply::send).collect();
-        for wake in wakes {
-            wake();
-        }
+        reply::send_all(replies, self.writer.options.has_thread).await;
     }
 
     /// Publishes the journal's size, and deletes the entries below `low` if both conditions hold: entry `id` raised

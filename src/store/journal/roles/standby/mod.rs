@@ -196,12 +196,8 @@ impl<D: JournalDriver> Standby<D> {
     async fn reject_commits_until(&mut self, deadline: Time) -> Result<(), Stop> {
         let mut requests = Vec::new();
         while self.writer.clock.now() < deadline {
-            if !self
-                .writer
-                .inbox
-                .take(&mut requests, &self.writer.clock, deadline)
-                .await
-            {
+            self.writer.inbox.wait_for(0, &self.writer.clock, deadline).await;
+            if !self.writer.inbox.take(&mut requests) {
                 return Err(Stop::Closed);
             }
             for request in requests.drain(..) {
