@@ -39,6 +39,8 @@
 #   image            Builds the container image from those artifacts, without Docker, and tests it. Included in `package`.
 #   compatibility    Builds 0.13.0, and tests its clients and servers with this version in both directions. Requires the Git history.
 #   test-kubernetes  Installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Requires the Git history.
+#   sim, models, defects
+#                    See the weekly tier, which runs them too.
 #
 # Weekly tier:
 #   scheduled-checks Like nightly-checks, for the targets below. Takes many hours.

@@ -36,13 +36,16 @@ from suites import AFFECTED, CI_STAGES, NIGHTLY_STAGES, ROOT, STAGES, TARGET
 LEVELS = {
     "ci": CI_STAGES,
     "nightly": NIGHTLY_STAGES,
-    # The files of a release, and mixed versions. Together, these may take 100 minutes on two cores.
+    # The files of a release, mixed versions, and the weekly checks of the locking rules. Together, these may take four hours on two cores.
     "release": [
         "verify",
         "test-outside",
         "package",
         "compatibility",
         "test-kubernetes",
+        "sim",
+        "models",
+        "defects",
     ],
     # Those that have found the most faults come first, and those that test the tests come last.
     "scheduled": [
