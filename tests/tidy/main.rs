@@ -180,7 +180,8 @@ const ANYWHERE: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        except: &["tests/support/src/wait.rs"],
+        // The load generator starts cycles at given times.
+        except: &["tests/support/src/wait.rs", "tools/benches/src/cycles.rs"],
         words: &[concat!("thread::", "sleep")],
         why: "threads must not sleep, but wait for an event",
     },

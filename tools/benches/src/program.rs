@@ -33,6 +33,7 @@ pub async fn run_cycles(command: &[String], load: Load) -> anyhow::Result<Cycles
 
     let reader = tokio::spawn(program.clone().read_keys(output));
     tokio::select! {
+        biased;
         cycles = load.run(vec![program]) => cycles,
         ended = reader => {
             ended??;
