@@ -57,6 +57,12 @@ pub async fn poll_woken_here(wake: impl FnOnce()) {
     }
 }
 
+/// Returns true while [`poll_woken_here`] polls a group on this thread.
+#[must_use]
+pub fn is_guest_thread() -> bool {
+    IS_GUEST.get()
+}
+
 /// Keeps `future` off the threads that call [`poll_woken_here`]. The group's task polls it instead.
 pub fn only_in_task<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     poll_fn(move |context| {

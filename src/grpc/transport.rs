@@ -16,12 +16,11 @@ use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use ticketlock_proto::task_group::{TaskGroup, only_in_task};
+use ticketlock_proto::task_group::{TaskGroup, is_guest_thread, only_in_task};
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
-use tower::Service as _;
 
 use super::locks::api::LockApi;
 use super::middleware::ObservedService;
@@ -54,6 +53,10 @@ const HTTP1_IDLE_MAX: Duration = Duration::from_secs(620);
 const HTTP1_SPARE_BYTES: usize = 8 * 1024;
 
 const LOCK_CALLS: &str = "/ticketlock.v1.LockService/";
+/// The calls that neither block nor take long. Others can return large pages, or write to the audit log.
+const QUICK_CALLS: [&str; 5] = ["Session", "Lock", "TryLock", "Unlock", "Renew"];
+
+type Responding = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// The parts that the connections of one listener share.
 pub(super) struct Transport {
@@ -135,13 +138,12 @@ impl Transport {
             .extensions_mut()
             .insert(RequestConnection(Arc::clone(&connection)));
 
-        let is_for_locks = request.uri().path().starts_with(LOCK_CALLS);
-        // Both services are always ready, so `poll_ready` is not needed.
-        let responding: BoxFuture<'static, Result<Response<Body>, Infallible>> = match &self.locks {
+        let lock_call = request.uri().path().strip_prefix(LOCK_CALLS);
+        let is_quick = lock_call.is_some_and(|call| QUICK_CALLS.contains(&call));
+        let responding: Responding = match &self.locks {
             _ if has_oversized_headers(&request, self.service.config()) => Box::pin(async { Ok(headers_too_large()) }),
-            Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
-            // These calls must not run on the journal writer's thread: they can take long, or block on the audit log.
-            _ => Box::pin(only_in_task(self.routes.clone().call(request.map(Body::new)))),
+            Some(locks) if lock_call.is_some() => start_call(locks.clone(), request, is_quick),
+            _ => start_call(self.routes.clone(), request, false),
         };
 
         async move {
@@ -174,6 +176,23 @@ impl Transport {
             }
         }
         std::future::pending().await
+    }
+}
+
+/// Starts a call on a service that is always ready. The journal writer's thread polls connections too, but it must not
+/// authenticate a new call, or continue one that is not quick.
+fn start_call<S>(mut service: S, request: Request<Incoming>, is_quick: bool) -> Responding
+where
+    S: tower::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = Responding>,
+    S: Send + 'static,
+{
+    let request = request.map(Body::new);
+    if is_guest_thread() {
+        Box::pin(only_in_task(Box::pin(async move { service.call(request).await })))
+    } else if is_quick {
+        service.call(request)
+    } else {
+        Box::pin(only_in_task(service.call(request)))
     }
 }
 

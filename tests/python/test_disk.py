@@ -104,11 +104,11 @@ class DiskTest(unittest.TestCase):
         self.addCleanup(subprocess.run, ["umount", disk], check=True)
         return disk
 
-    def largest_log(self, disk_size):
-        """Writes at least 10,000 entries, which must all succeed. Returns the size of the log in MiB."""
+    def largest_log(self, disk_size, prefix=()):
+        """Writes at least 20,000 entries, which must all succeed. Returns the size of the log in MiB."""
         store = self.mount_disk(disk_size) / "store"
-        server = self.serve(store)
-        while int.from_bytes((store / "progress").read_bytes()[:8], "little") < 10_000:
+        server = self.serve(store, prefix=list(prefix))
+        while int.from_bytes((store / "progress").read_bytes()[:8], "little") < 20_000:
             status, output = ticketlock(server, "bench", "pairs", "--workers", "1", "--duration", "1s")
             self.assertEqual(status, 0, output)
         self.assertEqual(lock(server, "later")[0], 0)
@@ -118,6 +118,11 @@ class DiskTest(unittest.TestCase):
 
     def test_the_log_stays_small_on_a_small_disk(self):
         self.assertLess(self.largest_log("24m"), 5)
+
+    def test_the_log_stays_small_under_a_quota(self):
+        """The first allocation is that of the reserve."""
+        strace = ["strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", self.directory() / "trace", "-e", "trace=fallocate"]
+        self.assertLess(self.largest_log("1g", [*strace, "-e", "inject=fallocate:error=EDQUOT:when=2+", "--"]), 5)
 
     def test_the_log_has_a_limit_on_a_large_disk(self):
         self.assertAlmostEqual(self.largest_log("1g"), 32, delta=1)

@@ -105,6 +105,8 @@ impl ShardRunner {
         };
         Some(Box::new(move |on| match on {
             WakeOn::Task => self.context.spawn(async move { end_commits() }),
+            // The shuttle checker must see every panic.
+            WakeOn::ThisThread if cfg!(feature = "shuttle") => end_commits(),
             // As in a task, a panic must not end the thread.
             WakeOn::ThisThread => drop(catch_unwind(AssertUnwindSafe(end_commits))),
         }))

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
@@ -26,9 +26,10 @@ const READ_BYTES: usize = 4 * 1024 * 1024;
 /// The size of the write-ahead log (WAL) that triggers a checkpoint. A checkpoint blocks the writer for three fsyncs,
 /// so it must be rare enough to stay out of the 99th percentile. Bound: the amount of data that has not been fsynced.
 const LOG_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// On a disk with less than `AMPLE_FREE_BYTES`, each multiple of this size triggers a checkpoint. It is smaller than the
-/// reserve, so that a store whose disk has filled up gets to reuse its WAL.
+/// Each multiple of this size triggers a checkpoint unless it [may wait](FileDriver::may_postpone_checkpoint). It is
+/// smaller than the reserve, so that a store whose disk has filled up gets to reuse its WAL.
 const SMALL_LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The free disk space that a larger WAL requires.
 const AMPLE_FREE_BYTES: u64 = 8 * LOG_BYTES_MAX;
 /// SQLite truncates a larger WAL to this size when it starts reusing the file. The rest is kept because overwriting a
 /// file is faster than extending it.
@@ -57,6 +58,8 @@ pub(super) struct FileDriver {
     has_reserve: AtomicBool,
     /// The estimated number of bytes written to the WAL since the last checkpoint.
     log_bytes: AtomicU64,
+    /// Tested once, because the free space does not reflect user and group quotas.
+    is_large_log_within_quota: OnceLock<bool>,
     background: Mutex<BackgroundSync>,
     maintenance: Maintenance,
 }
@@ -93,6 +96,7 @@ impl FileDriver {
             trim_below: AtomicU64::new(0),
             has_reserve: AtomicBool::new(true),
             log_bytes: AtomicU64::new(0),
+            is_large_log_within_quota: OnceLock::new(),
             background: Mutex::default(),
             maintenance: Maintenance::default(),
         };
@@ -123,8 +127,24 @@ impl FileDriver {
         Ok(self)
     }
 
-    fn has_ample_space(&self) -> bool {
-        self.has_reserve() && self.free_bytes().is_some_and(|free| free >= AMPLE_FREE_BYTES)
+    /// Returns true if the WAL may keep growing. That requires ample space, and a checkpoint that needs none: if the
+    /// disk filled up before the database had grown, the WAL could never be reused.
+    fn may_postpone_checkpoint(&self) -> bool {
+        let is_within_quota = || self.directory.can_allocate(2 * LOG_BYTES_MAX);
+        self.has_reserve()
+            && self.free_bytes().is_some_and(|free| free >= AMPLE_FREE_BYTES)
+            && self.database_has_room()
+            && *self.is_large_log_within_quota.get_or_init(is_within_quota)
+    }
+
+    /// Returns true if a checkpoint would not extend the database file.
+    fn database_has_room(&self) -> bool {
+        let query = "select page_count * page_size from pragma_page_count, pragma_page_size";
+        let needed = self.connection.lock().query_row(query, [], |row| row.get::<_, i64>(0));
+        match (needed, std::fs::metadata(self.directory.path().join(DATABASE))) {
+            (Ok(needed), Ok(file)) => needed.cast_unsigned() <= file.len(),
+            _ => false,
+        }
     }
 
     /// Rewrites and fsyncs the WAL, to ensure that everything SQLite has read from it is on disk.
@@ -194,8 +214,8 @@ impl FileDriver {
         let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
         let is_at_multiple_of = |step: u64| log_bytes / step > (log_bytes - added) / step;
         let is_log_large =
-            log_bytes >= LOG_BYTES_MAX || (is_at_multiple_of(SMALL_LOG_BYTES_MAX) && !self.has_ample_space());
-        if needs_sync && !is_log_large && is_at_multiple_of(GROWTH_BYTES) && self.has_ample_space() {
+            log_bytes >= LOG_BYTES_MAX || (is_at_multiple_of(SMALL_LOG_BYTES_MAX) && !self.may_postpone_checkpoint());
+        if needs_sync && !is_log_large && is_at_multiple_of(GROWTH_BYTES) {
             self.log.extend_to(log_bytes + GROWTH_BYTES).map_err(failed)?;
         }
 
@@ -464,6 +484,10 @@ fn rewrite(file: &File) -> io::Result<()> {
         piece.truncate(length);
         file.write_all_at(&piece, offset)?;
         offset += length as u64;
+        // A copy-on-write file system frees the old blocks only then, and may have no more space than the reserve.
+        if offset.is_multiple_of(SMALL_LOG_BYTES_MAX) {
+            file.sync_data()?;
+        }
     }
 }
 

@@ -167,6 +167,12 @@ impl Directory {
         }
     }
 
+    /// Returns true if this many additional bytes can be allocated now.
+    pub(super) fn can_allocate(&self, bytes: u64) -> bool {
+        let file = tempfile::tempfile_in(&self.path);
+        file.is_ok_and(|file| rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes).is_ok())
+    }
+
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))

@@ -363,7 +363,7 @@ impl<D: JournalDriver> Active<D> {
             since: self.appended_at,
             write_time: took,
         });
-        self.send_replies(replies).await;
+        self.send_replies(replies, bytes).await;
         self.trim_if_due(earlier_low, id).await;
         if self.writer.driver.is_shared() && took >= FAILOVER_TIMEOUT / 2 {
             self.writer.clock.sleep(FOLLOW_UP_DELAY).await;
@@ -458,7 +458,7 @@ impl<D: JournalDriver> Active<D> {
     }
 
     /// Sends the replies for a committed entry. If any of them acquires a shard, `serving_since` is reset.
-    async fn send_replies(&mut self, replies: Vec<PendingReply>) {
+    async fn send_replies(&mut self, replies: Vec<PendingReply>, entry_bytes: usize) {
         if replies.iter().any(|reply| matches!(reply, PendingReply::Acquire(..))) {
             self.serving_since = self.writer.clock.now();
             // Resetting `serving_since` has moved the active time backward, so update the driver's copy. With the old,
@@ -466,7 +466,7 @@ impl<D: JournalDriver> Active<D> {
             self.writer.driver.set_active_time(self.active_time());
         }
 
-        reply::send_all(replies, self.writer.options.has_thread).await;
+        reply::send_all(replies, entry_bytes, self.writer.options.has_thread).await;
     }
 
     /// Publishes the journal's size, and deletes the entries below `low` if both conditions hold: entry `id` raised
