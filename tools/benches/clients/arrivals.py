@@ -14,6 +14,7 @@ import statistics
 import subprocess
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import NamedTuple
 
 import compare
@@ -21,6 +22,9 @@ import waiting
 
 # Only the Rust client and redis-rs can make more cycles per second on two cores that they share with the servers.
 RATE_MAX = 2_000
+# The share of stolen CPU time above which a round measures the host rather than the service.
+STEAL_MAX = 0.02
+ATTEMPTS_MAX = 3
 # Starts a server unless it is running, and returns its address.
 Server = Callable[[], str]
 
@@ -99,10 +103,11 @@ def main() -> None:
                 results = measure(rows, rate, arguments)
 
             print(f"\n{rate:,} cycles/s on the {disk} disk:")
-            compare.print_header("Client", "Service", "p50 (ms)", "p99 (ms)")
+            compare.print_header("Client", "Service", "p50 (ms)", "p99 (ms)", "Steal")
             for row, rounds in zip(rows, results, strict=True):
                 cells = (summarize(rounds, name) for name in ("p50_ns", "p99_ns"))
-                compare.print_row(row.client, row.service, *cells)
+                steal = max(figures["steal"] for figures in rounds)
+                compare.print_row(row.client, row.service, *cells, f"{steal:.0%}")
 
 
 def all_rows(
@@ -170,10 +175,30 @@ def measure(
     for _ in range(arguments.rounds):
         for row, rounds in order:
             command = [*pairs, *row.load, row.server()]
-            report = subprocess.check_output(command, env=compare.client_environment())
-            rounds.append(json.loads(report)["phases"][0])
+            rounds.append(run_round(command))
         order.reverse()
     return results
+
+
+def run_round(command: compare.Command) -> waiting.Figures:
+    """Repeats a round during which the hypervisor took CPU time from this machine. Returns the least disturbed attempt."""
+    attempts = []
+    for _ in range(ATTEMPTS_MAX):
+        stolen_before, total_before = cpu_ticks()
+        report = subprocess.check_output(command, env=compare.client_environment())
+        stolen, total = cpu_ticks()
+        figures = json.loads(report)["phases"][0]
+        figures["steal"] = (stolen - stolen_before) / (total - total_before)
+        attempts.append(figures)
+        if figures["steal"] <= STEAL_MAX:
+            break
+    return dict(min(attempts, key=lambda figures: figures["steal"]))
+
+
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the stolen and the total CPU time since the machine started."""
+    ticks = [int(it) for it in Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[-1], sum(ticks)
 
 
 def summarize(rounds: list[waiting.Figures], name: str) -> str:

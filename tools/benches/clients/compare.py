@@ -309,7 +309,9 @@ def ticketlock(arguments: argparse.Namespace) -> Iterator[str]:
     port = free_port()
     addresses = ["--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0"]
     options = [*arguments.durability.ticketlock, *addresses, "--log", "error"]
-    with server([arguments.ticketlock.resolve(), "serve", *options], arguments.slow_disk):
+    with server(
+        [arguments.ticketlock.resolve(), "serve", *options], arguments.slow_disk
+    ):
         yield listening(port)
 
 
@@ -322,7 +324,9 @@ def redis(arguments: argparse.Namespace) -> Iterator[str]:
         yield listening(port)
 
 
-def server(command: Command, slow_disk: bool) -> contextlib.AbstractContextManager[None]:
+def server(
+    command: Command, slow_disk: bool
+) -> contextlib.AbstractContextManager[None]:
     if slow_disk:
         return process(["env", f"LD_PRELOAD={SLOW_DISK}", *command])
     return process(command)

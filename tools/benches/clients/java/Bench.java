@@ -188,16 +188,15 @@ final class Bench {
     ExecutorService threads = Executors.newCachedThreadPool();
     for (String line = IO.readln(); line != null; line = IO.readln()) {
       String key = line;
-      threads.execute(
-          () -> {
-            try {
-              pair.get().run(key);
-              System.out.println(key);
-            } catch (InterruptedException | RuntimeException error) {
-              error.printStackTrace();
-              System.exit(1);
-            }
-          });
+      threads.execute(() -> {
+        try {
+          pair.get().run(key);
+          System.out.println(key);
+        } catch (InterruptedException | RuntimeException error) {
+          error.printStackTrace();
+          System.exit(1);
+        }
+      });
     }
     return "{}";
   }
