@@ -305,7 +305,10 @@ async fn damage_is_detected_or_harmless() {
     for (state, files) in [("killed", killed), ("closed", closed)] {
         for (index, name) in [DATABASE, LOG].into_iter().enumerate() {
             let length = files[index].len();
-            let positions = (0..length).step_by(STEP);
+            // Most pages of a new database are unused, and only start with a page number. A sample of those suffices.
+            let pages = Vec::from_iter(files[index].chunks(4096));
+            let is_used = |at: usize| pages[at / 4096].iter().skip(4).any(|byte| *byte != 0);
+            let positions = (0..length).step_by(STEP).filter(|at| is_used(*at) || at % 101 == 0);
             for (at, is_cut) in positions
                 .flat_map(|at| [(at, false), (at, true)])
                 .filter(|(at, is_cut)| !is_cut || at % 7 == 0)

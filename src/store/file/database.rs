@@ -34,6 +34,8 @@ const AMPLE_FREE_BYTES: u64 = 8 * LOG_BYTES_MAX;
 /// SQLite truncates a larger WAL to this size when it starts reusing the file. The rest is kept because overwriting a
 /// file is faster than extending it.
 const KEPT_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX + SMALL_LOG_BYTES_MAX;
+/// The size of a new database. It suffices for a busy journal with few live records.
+const INITIAL_BYTES: i64 = 2 * 1024 * 1024;
 /// The step in which the WAL file is extended ahead of SQLite.
 const GROWTH_BYTES: u64 = 256 * 1024;
 /// A background fsync starts each time this much has been written, which leaves little data for the fsyncs that
@@ -416,7 +418,9 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
              create table journal (number integer primary key, data blob not null)",
         )?;
         let number = sql_integer(EntryHeader::decode(first_entry).map_or(0, |(header, _)| header.id.number))?;
-        connection.execute("insert into journal values (?1, ?2)", params![number, first_entry])?;
+        // Leave free pages behind, so that the database does not have to grow.
+        connection.execute("insert into journal values (?1, zeroblob(?2))", [number, INITIAL_BYTES])?;
+        connection.execute("replace into journal values (?1, ?2)", params![number, first_entry])?;
         Ok(())
     };
     fill().map_err(io::Error::other)?;
