@@ -73,9 +73,18 @@ struct InboxState {
     requests: Vec<WriterRequest>,
     /// The sum of [`WriterRequest::releases`] for `requests`.
     releases: usize,
-    /// The value of `releases` from which a new request wakes the writer, or `None` if the writer is not waiting.
-    wake_at: Option<usize>,
+    /// What the writer is waiting for, if it is.
+    wake_at: Option<Queued>,
     is_closed: bool,
+}
+
+impl InboxState {
+    fn queued(&self) -> Queued {
+        Queued {
+            requests: self.requests.len(),
+            releases: self.releases,
+        }
+    }
 }
 
 /// The number of queued requests, and of the releases in them.
@@ -83,6 +92,17 @@ struct InboxState {
 pub(super) struct Queued {
     pub(super) requests: usize,
     pub(super) releases: usize,
+}
+
+impl Queued {
+    pub(super) const ANY_REQUEST: Self = Self {
+        requests: 1,
+        releases: 0,
+    };
+
+    pub(super) fn covers(self, wanted: Self) -> bool {
+        self.requests >= wanted.requests && self.releases >= wanted.releases
+    }
 }
 
 impl Inbox {
@@ -106,7 +126,7 @@ impl Inbox {
         self.backlog.fetch_add(request.bytes(), Ordering::Relaxed);
         state.requests.push(request);
         state.releases += releases;
-        if state.wake_at.is_some_and(|wanted| state.releases >= wanted) {
+        if state.wake_at.is_some_and(|wanted| state.queued().covers(wanted)) {
             state.wake_at = None;
             drop(state);
             self.added.notify_one();
@@ -136,16 +156,15 @@ impl Inbox {
         !requests.is_empty() || !state.is_closed
     }
 
-    /// Waits until the queue is not empty and has at least this number of `releases`, the store is closed, or
-    /// `deadline` has passed.
-    pub(super) async fn wait_for(&self, releases: usize, clock: &Clock, deadline: Time) {
+    /// Waits until the queue covers `wanted`, the store is closed, or `deadline` has passed.
+    pub(super) async fn wait_for(&self, wanted: Queued, clock: &Clock, deadline: Time) {
         loop {
             {
                 let mut state = self.state.lock();
-                if (!state.requests.is_empty() && state.releases >= releases) || state.is_closed {
+                if state.queued().covers(wanted) || state.is_closed {
                     return;
                 }
-                state.wake_at = Some(releases);
+                state.wake_at = Some(wanted);
             }
             if !clock.run_until(deadline, self.added.notified()).await {
                 return;
@@ -154,11 +173,7 @@ impl Inbox {
     }
 
     pub(super) fn queued(&self) -> Queued {
-        let state = self.state.lock();
-        Queued {
-            requests: state.requests.len(),
-            releases: state.releases,
-        }
+        self.state.lock().queued()
     }
 
     /// Subtracts `bytes` from the backlog. Call this for all dequeued changes once they are written or rejected.

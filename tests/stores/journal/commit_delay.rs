@@ -95,6 +95,23 @@ async fn busy_clients_share_one_entry_per_round() {
     assert!(entries <= 202, "{entries}");
 }
 
+/// Goal: clients in a closed loop stay in step if their lock requests arrive later than the releases.
+#[tokio::test(start_paused = true)]
+async fn a_closed_loop_is_not_split() {
+    let server = Server::start().await;
+    let before = server.journal.state().attempts.len();
+    let client = async |number: u32| {
+        for _ in 0..100 {
+            server.cycle(Duration::ZERO).await;
+            sleep(MILLISECOND * (number % 3)).await;
+        }
+    };
+    join_all((0..32).map(client)).await;
+
+    let entries = server.journal.state().attempts.len() - before;
+    assert!(entries <= 202, "{entries}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_lone_client_is_not_delayed() {
     let server = Server::start().await;

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use crate::store::journal::commit_delay::{CommitDelay, Delay, ExpectedReleases};
+use crate::store::journal::commit_delay::{CommitDelay, Delay, FollowUps, expected_queue};
 use crate::store::journal::driver::JournalDriver;
 use crate::store::journal::entry::{EntryHeader, EntryId, WriterState};
 use crate::store::journal::fork::find_fork;
-use crate::store::journal::inbox::WriterRequest;
+use crate::store::journal::inbox::{Queued, WriterRequest};
 use crate::store::journal::live_records::LiveRecords;
 use crate::store::journal::promises::log_holders;
 use crate::store::journal::rollback::{PauseRecorder, RollbackDetector};
@@ -55,8 +55,8 @@ pub(in crate::store::journal) struct Active<D> {
     /// When the last append succeeded, or when this server became active if that is later.
     appended_at: Time,
     commit_delay: CommitDelay,
-    /// Set from a durable write with grants until the next requests are taken.
-    expected_releases: Option<ExpectedReleases>,
+    /// Set from a durable write until the next requests are taken.
+    follow_ups: Option<FollowUps>,
     /// Bytes written since old entries were last deleted.
     untrimmed_bytes: usize,
     /// True if the current entry must be fsynced before it is acknowledged.
@@ -111,7 +111,7 @@ impl<D: JournalDriver> Active<D> {
             serving_since: Time::NEVER,
             appended_at: now,
             commit_delay: CommitDelay::default(),
-            expected_releases: None,
+            follow_ups: None,
             untrimmed_bytes: 0,
             needs_sync: true,
             is_synced: true,
@@ -209,9 +209,9 @@ impl<D: JournalDriver> Active<D> {
         } else {
             Time::NEVER
         };
-        self.writer.inbox.wait_for(0, &clock, deadline).await;
-        if let Some(expected) = self.expected_releases.take() {
-            self.wait_for_releases(expected).await;
+        self.writer.inbox.wait_for(Queued::ANY_REQUEST, &clock, deadline).await;
+        if let Some(expected) = self.follow_ups.take() {
+            self.wait_for_follow_ups(expected).await;
         }
         let is_open = self.writer.inbox.take(requests);
 
@@ -255,18 +255,18 @@ impl<D: JournalDriver> Active<D> {
         self.write_monitored_entry(&mut heartbeat, false).await
     }
 
-    /// Gives the holders of the locks that were just granted a chance to release them in the next entry.
-    async fn wait_for_releases(&mut self, expected: ExpectedReleases) {
+    /// Gives the clients that were just answered a chance to join the next entry.
+    async fn wait_for_follow_ups(&mut self, expected: FollowUps) {
         let Writer { inbox, clock, .. } = &self.writer;
         let before = inbox.queued();
         let started = clock.now();
-        if before.releases >= expected.count {
+        if before.covers(expected.complete) {
             return;
         }
         let Some(deadline) = self.commit_delay.deadline(expected, started) else {
             return;
         };
-        inbox.wait_for(expected.count, clock, deadline).await;
+        inbox.wait_for(expected.complete, clock, deadline).await;
 
         let now = clock.now();
         let delay = Delay {
@@ -357,9 +357,10 @@ impl<D: JournalDriver> Active<D> {
             self.writer.settings.publish_access(&self.live.access.value);
         }
 
-        // Order: count before replying, so that no release is counted twice.
-        self.expected_releases = (self.is_synced && grants > 0).then(|| ExpectedReleases {
-            count: self.writer.inbox.queued().releases + grants,
+        // Order: count before replying, so that no request is counted twice.
+        let expected = expected_queue(self.writer.inbox.queued(), replies.len(), grants);
+        self.follow_ups = expected.filter(|_| self.is_synced).map(|complete| FollowUps {
+            complete,
             since: self.appended_at,
             write_time: took,
         });

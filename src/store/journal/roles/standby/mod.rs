@@ -21,7 +21,7 @@ use ticketlock_core::types::Time;
 use super::active::{Active, PreviousTerm, SteppedDown};
 use crate::store::journal::driver::{DriverError, JournalDriver};
 use crate::store::journal::entry::{EntryHeader, EntryId, StoreIdentity, WriterId};
-use crate::store::journal::inbox::WriterRequest;
+use crate::store::journal::inbox::{Queued, WriterRequest};
 use crate::store::journal::rollback::RollbackDetector;
 use crate::store::journal::writer::{Stop, Writer};
 use crate::store::types::StoreError;
@@ -196,7 +196,10 @@ impl<D: JournalDriver> Standby<D> {
     async fn reject_commits_until(&mut self, deadline: Time) -> Result<(), Stop> {
         let mut requests = Vec::new();
         while self.writer.clock.now() < deadline {
-            self.writer.inbox.wait_for(0, &self.writer.clock, deadline).await;
+            self.writer
+                .inbox
+                .wait_for(Queued::ANY_REQUEST, &self.writer.clock, deadline)
+                .await;
             if !self.writer.inbox.take(&mut requests) {
                 return Err(Stop::Closed);
             }
