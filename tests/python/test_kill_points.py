@@ -59,7 +59,7 @@ CREATION = [
 ]
 
 # Calls of the thread `journal` while the server is under load. For each entry, it writes one or more pages to the WAL, syncs it
-# once, and writes the progress file once. After about 4,000 entries, a checkpoint copies them to the database.
+# once, and writes the progress file once. On a small disk, after 500 entries, a checkpoint copies them to the database.
 ENTRIES = [
     Point("write of an entry", "pwrite64", "journal.db-wal", 300, 900),
     Point("sync of an entry", "fdatasync", "journal.db-wal", 100, 300),
@@ -191,7 +191,11 @@ class KillPointsTest(unittest.TestCase):
 
     def test_kills_under_load(self):
         """No acknowledged change is lost, whenever the server is killed. The clients keep working during all kills."""
-        store = self.folder / "store"
+        disk = self.folder / "disk"
+        disk.mkdir()
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=128m", "ticketlock-test", disk], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
+        store = disk / "store"
         server = self.enterContext(Server(store=f"file:{store}"))
         listen = server.grpc
         command = [binary("TICKETLOCK_BIN"), "verify", "--against", f"http://{listen}", "--seed", str(SEED)]
