@@ -67,7 +67,6 @@ def parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--only",
-        type=re.compile,
         default="",
         metavar="REGEX",
         help="measure only the rows whose 'CLIENT, SERVICE' matches, such as '^Rust'",
@@ -79,6 +78,16 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--rounds, --seconds and --rates must be at least 1")
     if min(arguments.rtt_us, arguments.hold_ms) < 0:
         parser.error("--rtt-us and --hold-ms must not be negative")
+    try:
+        arguments.only = re.compile(arguments.only)
+    except re.PatternError as error:
+        parser.error(f"--only: not a regular expression: {error}")
+
+    # No server starts until its row is measured.
+    rows = all_rows(contextlib.ExitStack(), False, arguments)
+    labels = [f"{row.client}, {row.service}" for row in rows]
+    if not any(map(arguments.only.search, labels)):
+        parser.error(f"--only matches none of these rows: {'; '.join(labels)}")
     return arguments
 
 
