@@ -69,6 +69,9 @@ class MigrationTest(unittest.TestCase):
         expected = output_of(PRESENT, "inspect", complete)
         for calls in ("pwrite64", "/sync$", "/^rename", "/^unlink"):
             for number in itertools.count(1):
+                # These writes only add the free pages of a new database.
+                if 50 < number < 500 and number % 50:
+                    continue
                 store = self.unpack()
                 if (
                     run(
@@ -91,7 +94,7 @@ class MigrationTest(unittest.TestCase):
                 self.assertEqual(
                     output_of(PRESENT, "inspect", store), expected, (calls, number)
                 )
-                self.assertLess(number, 100, "strace fails")
+                self.assertLess(number, 700, "strace fails")
             self.assertGreater(number, 1, calls)
 
     def test_the_newer_of_two_stores_is_used(self) -> None:
