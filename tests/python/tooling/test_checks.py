@@ -119,7 +119,7 @@ class ChecksTest(MakefileTest):
 
     def test_each_check_is_a_target_of_the_real_makefile(self) -> None:
         scheduled = self.output_of("scripts/checks.py", "scheduled", "--list")
-        checks = self.checks + json.loads(scheduled)
+        checks = {*self.checks, *json.loads(scheduled)}
         done = run("make", "--dry-run", *checks, cwd=ROOT)
         self.assertNotIn("Nothing to be done", done.stdout)
 
