@@ -182,6 +182,8 @@ class DiskTest(unittest.TestCase):
     def test_a_reached_quota_is_a_full_disk(self) -> None:
         """The server continues after a write has failed with EDQUOT, and keeps all acknowledged locks."""
         store = self.directory() / "store"
+        # Create the store first, because that takes hundreds of writes.
+        self.assertEqual(self.serve(store).stop(), 0)
         strace = ["strace", "-D", "-f", "-qq", "-o", self.directory() / "trace", "-e", "inject=pwrite64:error=EDQUOT:when=200..203"]
         server = self.serve(store, prefix=[*strace, "-e", "trace=pwrite64", "--"])
         acquired = {key for key in map(str, range(80)) if lock(server, key)[0] == 0}
@@ -193,6 +195,7 @@ class DiskTest(unittest.TestCase):
     def check_failed_call(self, call, when, message, error="EIO"):
         """Makes one system call of the server fail. The server must exit with a message, and keep all acknowledged locks."""
         store = self.directory() / "store"
+        self.assertEqual(self.serve(store).stop(), 0)
         trace = self.directory() / "trace"
         strace = ["strace", "-f", "-qq", "-o", trace, "-e", f"trace={call}"]
         strace += ["-e", f"inject={call}:error={error}:when={when}"]
