@@ -53,10 +53,6 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 /// Bound: the size of a `SetPool` request body. Escapes and indentation can make the JSON several times larger than the
 /// member names themselves.
 const POOL_BODY_BYTES_MAX: usize = 4 * POOL_TEXT_BYTES_MAX;
-/// Responses include the fields that have their default value.
-const JSON_OPTIONS: SerializeOptions = SerializeOptions::new()
-    .skip_default_fields(false)
-    .use_proto_field_name(true);
 
 /// A path of the API, and the gRPC call that it stands for.
 struct Route {
@@ -279,10 +275,6 @@ impl HttpApi {
         if call == "WatchLocks" || (call == "Lock" && wants_events) {
             return self.stream_events(call, request).await;
         }
-        if request.method() != Method::POST {
-            return self.read(call, request).await;
-        }
-
         let message = self.call_for_result(call, request).await?;
         // The RPC succeeded, but shell scripts should notice that they do not hold the lock.
         let status = if is_conflict(call, &message) {
@@ -290,20 +282,7 @@ impl HttpApi {
         } else {
             StatusCode::OK
         };
-        Ok((status, json_response(&message.to_string())).into_response())
-    }
-
-    /// Returns the response of a read. It can be large, so it is serialized without building a [`Value`] first.
-    async fn read(&self, call: &str, request: Request) -> Result<Response, Problem> {
-        let (method, message) = self.convert(call, request, Delivery::Result).await?;
-        let response = self.start(&method, message).await?.message().await;
-        let response = response.map_err(Problem::of_stream)?.ok_or_else(no_result)?;
-
-        let mut json = Vec::new();
-        response
-            .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &JSON_OPTIONS)
-            .map_err(|error| Status::internal(error.to_string()))?;
-        Ok(json_response(&String::from_utf8_lossy(&json)).into_response())
+        Ok((status, json_response(&message)).into_response())
     }
 
     /// Sends each message of the gRPC response as one server-sent event.
@@ -345,7 +324,7 @@ impl HttpApi {
                 return Ok(message);
             }
         }
-        Err(no_result().into())
+        Err(Status::unavailable("the stream ended without a result").into())
     }
 
     /// Converts an HTTP request to a gRPC request. Fields are taken from the query string, the path and the JSON body,
@@ -448,10 +427,6 @@ fn to_message(method: &MethodDescriptor, json: &Value) -> Result<DynamicMessage,
     Err(failure.with("field", name).into())
 }
 
-fn no_result() -> Status {
-    Status::unavailable("the stream ended without a result")
-}
-
 fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {
     let mut services = SERVICES.iter().filter_map(|name| types.get_service_by_name(name));
     services.find_map(|service| service.methods().find(|method| method.name() == call))
@@ -459,14 +434,18 @@ fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {
 
 /// Builds a JSON response with unprintable characters escaped. People read curl's output in a terminal, which strings
 /// from other clients could otherwise control.
-fn json_response(json: &str) -> impl IntoResponse + use<> {
+fn json_response(message: &Value) -> impl IntoResponse + use<> {
     let content_type = [(header::CONTENT_TYPE, "application/json")];
-    (content_type, printable_json(json))
+    (content_type, printable_json(&message.to_string()))
 }
 
+/// Converts a message to JSON, including fields that have their default value.
 fn to_json(message: &DynamicMessage) -> Value {
+    let options = SerializeOptions::new()
+        .skip_default_fields(false)
+        .use_proto_field_name(true);
     // Never fails, because all messages can be converted.
     message
-        .serialize_with_options(serde_json::value::Serializer, &JSON_OPTIONS)
+        .serialize_with_options(serde_json::value::Serializer, &options)
         .unwrap_or_default()
 }
