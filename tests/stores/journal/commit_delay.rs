@@ -120,6 +120,15 @@ async fn a_lone_client_is_not_delayed() {
     }
 }
 
+/// Goal: a release that does not come delays the next request by the timeout, and no longer.
+#[tokio::test(start_paused = true)]
+async fn the_delay_ends_after_its_timeout() {
+    let server = Server::start().await;
+    let grant = |number| Change::PutTicket(Box::new(ticket(number)));
+    assert_eq!(server.commit(grant(2)).await, FSYNC);
+    assert_eq!(server.commit(grant(4)).await, FSYNC + 2 * MILLISECOND);
+}
+
 /// Goal: under random arrivals, a prompt release needs one fsync instead of two. A lock needs one and a half.
 #[tokio::test(start_paused = true)]
 async fn prompt_releases_join_the_next_entry() {
