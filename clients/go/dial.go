@@ -26,7 +26,7 @@ const (
 	addressTimeout = 400 * time.Millisecond
 	// How long an optional proxy gets to open its tunnel. It no longer applies once a direct connection has been tried.
 	tunnelTimeout = time.Second
-	userAgent     = "ticketlock-go/0.13.0"
+	userAgent     = "ticketlock-go/0.14.0"
 	// A fixed flow-control window. With a dynamic window, gRPC sends a ping after almost every response to measure the connection.
 	windowBytes = 4 << 20
 )

@@ -5,7 +5,7 @@
   <!-- Builds all artifacts in one run. pom.xml cannot list modules, because it describes a jar. -->
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-modules</artifactId>
-  <version>0.13.0</version>
+  <version>0.14.0</version>
   <packaging>pom</packaging>
 
   <modules>

@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-examples</artifactId>
-  <version>0.13.0</version>
+  <version>0.14.0</version>
   <name>Ticketlock examples</name>
 
   <properties>

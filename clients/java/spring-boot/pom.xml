@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-spring-boot-starter</artifactId>
-  <version>0.13.0</version>
+  <version>0.14.0</version>
   <name>Ticketlock starter for Spring Boot</name>
   <description>Configures Spring Boot applications to use Ticketlock, a fair distributed lock service</description>
   <licenses>

@@ -10,7 +10,7 @@
   </parent>
   <groupId>io.ticketlock</groupId>
   <artifactId>ticketlock-spring-example</artifactId>
-  <version>0.13.0</version>
+  <version>0.14.0</version>
   <name>Ticketlock example for Spring Boot</name>
 
   <properties>
@@ -23,7 +23,7 @@
     <dependency>
       <groupId>io.ticketlock</groupId>
       <artifactId>ticketlock-spring-boot-starter</artifactId>
-      <version>0.13.0</version>
+      <version>0.14.0</version>
     </dependency>
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>

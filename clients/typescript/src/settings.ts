@@ -10,7 +10,7 @@ import { readPem, readText } from "./files.js";
 import type { Invitation } from "./invitation.js";
 
 /** The version is hard-coded because a bundle has no package.json. A test checks that the two match. */
-export const USER_AGENT = "ticketlock-typescript/0.13.0";
+export const USER_AGENT = "ticketlock-typescript/0.14.0";
 
 /** The system CA bundles of Debian and Alpine, Red Hat, SUSE, and macOS. */
 const SYSTEM_FILES = [

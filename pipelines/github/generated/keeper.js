@@ -1104,7 +1104,7 @@ function read(file, setting) {
 }
 
 // ../../clients/typescript/src/settings.ts
-var USER_AGENT = "ticketlock-typescript/0.13.0";
+var USER_AGENT = "ticketlock-typescript/0.14.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",

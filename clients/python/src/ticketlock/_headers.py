@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 # The version must match pyproject.toml. It is hard-coded because bundled applications
 # have no package metadata.
-USER_AGENT = "ticketlock-python/0.13.0"
+USER_AGENT = "ticketlock-python/0.14.0"
 # The header names that gRPC allows.
 _NAME = re.compile(r"[0-9A-Za-z_.-]+")
 # Headers that gRPC sets itself or that HTTP/2 forbids.

@@ -13,7 +13,7 @@ final class Settings {
   /** Only for the application's threads. The client's own threads use {@link #log}. */
   static final System.Logger LOG = System.getLogger("io.ticketlock");
 
-  static final String USER_AGENT = "ticketlock-java/0.13.0";
+  static final String USER_AGENT = "ticketlock-java/0.14.0";
 
   final List<Endpoint> endpoints;
   final Proxies proxies = new Proxies(System.getenv());
