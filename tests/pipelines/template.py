@@ -221,6 +221,17 @@ class KubernetesTest(cases.CancelCases):
 class DockerTest(KubernetesTest):
     executor = Docker()
 
+    def test_background_processes_do_not_hide_a_cancellation(self) -> None:
+        helpers = "sleep 600 & " * 4
+        for command in helpers + GRACEFUL, f"{helpers}{GRACEFUL} &":
+            with self.subTest(command=command):
+                run = self.start("v2", Changes(command=command))
+                run.expect("is working")
+                run.cancel()
+                self.check_red(run)
+                self.assertRegex(self.failures(), rf"(?m)^failed .*{run.id}")
+                self.check_green(self.start("v1"))
+
 
 class SuTest(KubernetesTest):
     executor = Su()
