@@ -25,7 +25,7 @@ PLACES = {
     "clients/python/src/ticketlock/_headers.py": USER_AGENT,
     "clients/typescript/package*.json": r'"name": "ticketlock",\s*"version": "{}"',
     "clients/typescript/src/settings.ts": USER_AGENT,
-    "docs/**/*.md": r"^ticketlock {}$| {} store=|\bticketlock[a-z_-]*[-_:]{}\b",
+    "docs/**/*.md": r"^ticketlock {}$| {} (store|host)=|\bticketlock[a-z_-]*[-_:]{}\b",
     "docs/guides/spring-boot.md": MAVEN,
     "docs/openapi.json": r'"version": "{}"',
     "packaging/helm/ticketlock/Chart.yaml": r'^version: {}$|^appVersion: "{}"',
