@@ -341,6 +341,10 @@ public final class Client implements AutoCloseable {
    *
    * <p>With {@link LockOptions#once}, {@link LockOptions#sequence} or {@link
    * LockOptions#recordRun}, it also throws if the server did not acknowledge the success.
+   *
+   * @throws WorkInterruptedException if a callback with {@link LockOptions#once} or {@link
+   *     LockOptions#sequence} returns with the interrupt status set. It may have stopped halfway,
+   *     so it reports failure, unless it has called {@link Lock#unlock(boolean, String)}.
    */
   public <T, E extends Exception> T withLock(String key, LockOptions options, Work<T, E> work)
       throws E, InterruptedException {
@@ -362,7 +366,15 @@ public final class Client implements AutoCloseable {
       }
       throw error;
     }
-    lock.endWork(Messages.SUCCESS, Thread.currentThread().isInterrupted());
+
+    boolean isCancelled = Thread.currentThread().isInterrupted();
+    if (isCancelled && lock.isUnfinishedJob()) {
+      // The interrupt may have made the callback return early.
+      lock.endWork(Messages.FAILURE, true);
+      throw new WorkInterruptedException(
+          key, Ending.Cause.CANCELLED.name(), "its thread was interrupted", null);
+    }
+    lock.endWork(Messages.SUCCESS, isCancelled);
     return result;
   }
 

@@ -220,6 +220,11 @@ public final class Lock implements AutoCloseable {
     }
   }
 
+  /** True if a success would make others skip this job, and none is recorded yet. */
+  boolean isUnfinishedJob() {
+    return Messages.dependsOnRuns(ticket.terms) && !claim.hasJobSucceeded();
+  }
+
   /** Runs a callback. If the lock is lost, every re-entry fails until the callback exits. */
   <T, E extends Exception> T runBlock(Client.Work<T, E> work) throws E {
     claim.isInBlock = true;

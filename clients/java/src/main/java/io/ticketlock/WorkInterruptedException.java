@@ -14,6 +14,9 @@ package io.ticketlock;
  *   <li>the reason of a Ticketlock exception that the callback threw, for example from a nested
  *       request.
  * </ul>
+ *
+ * <p>{@link Client#withLock} throws it with the reason {@code CANCELLED} if a job's callback
+ * returns with the interrupt status set.
  */
 public final class WorkInterruptedException extends TicketlockException {
   private static final long serialVersionUID = 3535209665692684105L;

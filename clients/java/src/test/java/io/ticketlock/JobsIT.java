@@ -63,6 +63,28 @@ class JobsIT extends WithServers {
   }
 
   @Test
+  void aBlockThatReturnsWithTheInterruptStatusRunsAgain() throws Exception {
+    Client client = connect(serve("").address());
+    Client.Task<RuntimeException> stopEarly = lock -> Thread.currentThread().interrupt();
+    for (LockOptions job : List.of(monday(), new LockOptions().sequence(7))) {
+      assertFails("CANCELLED", () -> client.runWithLock("k", job, stopEarly));
+      assertTrue(Thread.interrupted());
+      client.runWithLock(
+          "k",
+          job,
+          lock -> {
+            stopEarly.run(lock);
+            lock.unlock(true, "");
+          });
+      assertTrue(Thread.interrupted());
+    }
+    assertThrows(AlreadyDoneException.class, () -> client.tryLock("k", monday()));
+
+    client.runWithLock("k", new LockOptions().recordRun(), stopEarly);
+    assertTrue(Thread.interrupted());
+  }
+
+  @Test
   void anUnconfirmedSuccessIsAnError() throws Exception {
     Server server = serve("");
     Client closed = connect(server.address());
