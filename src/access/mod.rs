@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
+use crate::config::toml_text;
 use crate::status::{ApiError, ErrorReason};
 use crate::store::StoredAccess;
 use crate::sync::Mutex;
@@ -194,8 +195,9 @@ impl Access {
 
     /// Returns the last valid version of the file, including changes that the periodic reload has not seen yet.
     pub(crate) fn latest_file(&self) -> AccessText {
-        // The periodic reload reports errors.
-        if let Ok(file) = self.read() {
+        // Loading an unchanged file would repeat its warnings. The periodic reload reports errors.
+        let has_changed = toml_text::read(&self.path).is_ok_and(|text| text != self.sources.lock().file.text);
+        if has_changed && let Ok(file) = self.read() {
             self.replace(file);
         }
         self.sources.lock().file.clone()
@@ -300,7 +302,7 @@ impl AccessRules {
 
 fn read_file(path: &Path) -> Result<AccessText, AccessError> {
     let name = ticketlock_input::shown_path(path);
-    let text = crate::config::toml_text::read(path).map_err(|error| AccessError::Read {
+    let text = toml_text::read(path).map_err(|error| AccessError::Read {
         path: name.clone(),
         error,
     })?;

@@ -187,7 +187,11 @@ fn removed_rules_only_return_on_purpose() {
     site.fail_over(Signal::TERM);
     assert!(site.may_lock(&successor, "new/a"));
     assert!(!site.may_lock(&successor, "old/a"));
-    assert_has(&site.first.read("log"), "ignoring a rule in the access file");
+    let warnings = |site: &Site| site.first.read("log").matches("ignoring a rule in the access").count();
+    let count = warnings(&site);
+    assert!(count > 0);
+    site.first.invite("--list", 0);
+    assert_eq!(warnings(&site), count);
 
     let token = site.first.run("new-token ml --access=access.toml", 0);
     site.first.reload();
