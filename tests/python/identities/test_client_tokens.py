@@ -1,12 +1,11 @@
 """Goal: in every client and stub recipe, a hold and a wait outlast the JWT with which they began."""
 
-import os
 import subprocess
 import threading
 
 from agents.clients import CLIENTS, COMMAND, HTTP, Agent, Commands
 from processes import Child
-from stub_examples.programs import GO, NODE, PYTHON, controlled
+from stub_examples.programs import GO, NODE, PYTHON, VARIABLES, controlled
 from support.pauses import wait_for
 
 from identities.site import IssuerTest, save
@@ -151,7 +150,7 @@ class RefreshTest(IssuerTest):
 
     def test_the_stub_recipes_outlast_their_tokens(self) -> None:
         """They all use one key, so the first holds it and the others wait."""
-        variables = os.environ | self.variables
+        variables = VARIABLES | self.variables
         clients = []
         for language in PYTHON, GO, NODE:
             program = controlled(language)
