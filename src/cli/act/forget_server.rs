@@ -34,7 +34,7 @@ pub async fn run(args: ForgetServerArgs) -> anyhow::Result<ExitCode> {
 
     let (message, code) = if hosts.is_empty() {
         let problem = "nothing was removed because `ticketlock health` lists no STOPPED or MISSING server with this host \
-                       or address";
+                       or address; pass it as `health` shows it, including the port";
         (problem, exit::NOT_ACQUIRED)
     } else {
         ("removed from the list of servers", 0)
