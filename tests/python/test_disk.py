@@ -197,7 +197,8 @@ class DiskTest(unittest.TestCase):
         store = self.directory() / "store"
         self.assertEqual(self.serve(store).stop(), 0)
         trace = self.directory() / "trace"
-        strace = ["strace", "-f", "-qq", "-o", trace, "-e", f"trace={call}"]
+        # Only the log, because the server tolerates a failure to save its active time.
+        strace = ["strace", "-f", "-qq", "-o", trace, "-P", store / LOG, "-e", f"trace={call}"]
         strace += ["-e", f"inject={call}:error={error}:when={when}"]
         server = self.serve(store, prefix=[*strace, "--"])
         acquired = set()
@@ -225,7 +226,7 @@ class DiskTest(unittest.TestCase):
         self.check_failed_call("fdatasync", 60, FAILED_SYNC, "ENOSPC")
 
     def test_the_server_exits_after_a_failed_write(self):
-        # The write can belong to the database or to the file with the number of the last entry.
+        # The write can be SQLite's, or the one that extends the log.
         # 778 is SQLITE_IOERR_WRITE.
         self.check_failed_call("pwrite64", 400, "(778: disk I/O error|Input/output error)")
 

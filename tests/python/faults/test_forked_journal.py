@@ -59,7 +59,8 @@ class ForkedJournalTest(CopyScene):
             "the status table",
             lambda: psql(self.copy, "select to_regclass('journal_servers')"),
         )
-        query = "select max(status) from journal_servers"
+        # A restore adds the record of the dumped server, which never changes.
+        query = "select string_agg(status, '' order by status) from journal_servers"
         reports = set()
         wait_for(
             "three checks",
