@@ -31,22 +31,27 @@ fn wait_for_signal_thread(job: &LockJob) {
 #[test]
 fn a_signal_arrives_once() {
     let server = &ServerProcess::start();
-    std::thread::scope(|scope| {
-        for target in ["wrapper", "both", "group", "all"] {
-            for (script, signal, name) in [
-                ("exec python3 -c \"$0\"", Signal::USR1, "SIGUSR1"),
-                ("exec setsid python3 -c \"$0\"", Signal::TERM, "SIGTERM"),
-                ("python3 -c \"$0\"; true", Signal::TERM, "SIGTERM"),
-            ] {
-                scope.spawn(move || {
-                    let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
-                    let mut job = LockJob::start(server, &args, "ready");
-                    wait_for_signal_thread(&job);
-                    job.signal(target, signal);
-                    let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
-                    assert_eq!(printed, [name, "end"], "{target}: {script}");
-                });
-            }
+    let mut jobs = Vec::new();
+    for target in ["wrapper", "both", "group", "all"] {
+        for (script, signal, name) in [
+            ("exec python3 -c \"$0\"", Signal::USR1, "SIGUSR1"),
+            ("exec setsid python3 -c \"$0\"", Signal::TERM, "SIGTERM"),
+            ("python3 -c \"$0\"; true", Signal::TERM, "SIGTERM"),
+        ] {
+            let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
+            let job = LockJob::start(server, &args, "ready");
+            wait_for_signal_thread(&job);
+            jobs.push((job, target, script, signal, name));
         }
-    });
+    }
+
+    // Order: start all jobs first. The supervisor only gives a sender 100 ms to reach all processes, and starting
+    // processes can keep the sender off the CPU for longer.
+    for (job, target, _, signal, _) in &jobs {
+        job.signal(target, *signal);
+    }
+    for (job, target, script, _, name) in &mut jobs {
+        let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
+        assert_eq!(printed, [*name, "end"], "{target}: {script}");
+    }
 }
