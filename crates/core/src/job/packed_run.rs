@@ -75,7 +75,7 @@ impl PackedRun {
             id: run.requested_job().once.as_deref(),
             sequence: run.job.sequence,
             ticket: run.ticket,
-            request_id: run.spec.request_id,
+            request_id: run.spec.request_id.filter(|_| has_details),
         };
         let tail = Tail {
             correction: run.correction.clone(),
@@ -97,7 +97,7 @@ impl PackedRun {
             is_success: run.is_success(),
             is_failure: run.is_failure(),
             is_stopped: run.is_stopped,
-            is_revoked: run.revoked.is_some(),
+            is_revoked: has_details && run.revoked.is_some(),
             is_corrected: run.correction.is_some(),
             is_cleared: head.id.is_some() && run.job.once.is_none(),
             bytes: postcard::to_vec(&(head, tail)).expect(UNREADABLE).into(),
