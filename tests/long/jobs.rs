@@ -100,7 +100,10 @@ async fn the_record_lasts_and_is_bounded() {
     let mut sizes = Vec::new();
     for prefix in ["first/", "second/"] {
         lock_keys(&server, prefix, count / 2, true).await;
+        // A stop moves the WAL into the database. Its size follows the checkpoints instead of the records.
+        server.stop();
         sizes.push(size_of(dir.path()));
+        server = start(dir.path(), count / 100);
     }
     eprintln!("bytes after half of {count} job keys, and after all: {sizes:?}");
     // Each run takes more than 100 bytes.

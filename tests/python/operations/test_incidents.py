@@ -329,7 +329,7 @@ class IncidentsTest(unittest.TestCase):
 
         self.expect("Warnings", "cannot_take_over", 1)
         self.expect("Servers", standby.http, 0)
-        self.expect_alerts("StandbyCannotTakeOver")
+        self.expect_alerts("StandbyCannotTakeOver", "StandbyNotReady")
 
         standby.process.kill()
         self.expect("Warnings", "server down", 1)
@@ -381,15 +381,23 @@ def scrape(server: Server) -> dict[str, str]:
     }
 
 
+def standby_readiness(server: Server) -> list[str]:
+    values = scrape(server)
+    return [values[it] for it in values if "ticketlock_standby_ready" in it]
+
+
 class HealthyHourTest(unittest.TestCase):
     def setUp(self) -> None:
         self.store = self.enterContext(empty_postgres())
         self.servers: dict[str, Server] = {}
+        # A server that returns with another address would count as a new one.
+        self.addresses = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
         # One scrape of all servers for each 15 seconds.
         self.scrapes: list[dict[str, str]] = []
 
     def start(self, name: str) -> None:
-        server = Server("--monitored-jobs=jobs/backup", store=self.store)
+        flag = "--monitored-jobs=jobs/backup"
+        server = Server(flag, listen=self.addresses[name], store=self.store)
         self.servers[name] = self.enterContext(server)
 
     def record(self, seconds: int) -> None:
@@ -409,6 +417,7 @@ class HealthyHourTest(unittest.TestCase):
         wait_for(
             "quick commits", lambda: scrape(server)[slow] == "0", timeout_seconds=300
         )
+        wait_for("a ready standby", lambda: standby_readiness(server) == ["1"])
         self.record(19 * 60)
 
     def test_a_restart_and_a_take_over_raise_no_alert(self) -> None:

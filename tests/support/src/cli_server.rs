@@ -82,12 +82,17 @@ impl ServerProcess {
         Self::start_with(store, self.endpoint.trim_start_matches("http://"))
     }
 
-    /// Stops the server with SIGTERM, and starts it again with the same address and store.
-    pub fn stop_and_restart(mut self, store: &str) -> Self {
+    /// Stops the server with SIGTERM.
+    pub fn stop(&mut self) {
         let pid = Pid::from_child(&self.child);
         rustix::process::kill_process(pid, Signal::TERM).expect("the process runs");
         let status = self.child.wait().expect("the process ends");
         assert!(status.success(), "{status}");
+    }
+
+    /// Stops the server with SIGTERM, and starts it again with the same address and store.
+    pub fn stop_and_restart(mut self, store: &str) -> Self {
+        self.stop();
         Self::start_with(store, self.endpoint.trim_start_matches("http://"))
     }
 
