@@ -10,7 +10,7 @@ import tempfile
 import time
 import unittest
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 from agents.clients import COMMAND, WORK_PROGRAMS, Agent
@@ -442,15 +442,17 @@ def a_call_waits_until_the_name_resolves(scene: Scene) -> None:
     program.expect("read", "state")
 
 
+# Its two lookups leave a client 2 s for two connections. A new JVM needs more while other cases start their programs.
+FIRST_CASE = a_new_program_follows_a_referral
 # The longest ones come first.
 CASES = [
+    FIRST_CASE,
     the_cache_of_the_jvm_makes_no_second_holder,
     the_cache_of_the_jvm_hides_no_rejection_and_expires,
     a_call_waits_until_the_name_resolves,
     a_leader_waits_for_dns,
     a_new_request_fails_without_dns,
     a_lookup_that_hangs_is_replaced,
-    a_new_program_follows_a_referral,
     a_container_restart_gives_the_address_to_another_store,
     another_store_gets_no_lock_and_a_late_answer_wins,
     a_holder_survives_a_take_over,
@@ -507,6 +509,8 @@ class LookupTest(unittest.TestCase):
                     names[scene] = name
                     runs[scene] = threads.submit(play, case, scene)
                     wait_for_starts(runs)
+            if case is FIRST_CASE:
+                wait(runs.values())
 
         for scene, future in runs.items():
             with self.subTest(names[scene]):
