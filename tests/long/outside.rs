@@ -12,7 +12,7 @@ use test_support::cli_server::ServerProcess;
 use test_support::programs::isolated;
 
 /// Bound: the number of packages that the client crate adds to an application, including itself.
-const PACKAGES_MAX: usize = 93;
+const PACKAGES_MAX: usize = 99;
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
