@@ -96,6 +96,16 @@ class BashModelTest(cases.SignalCases):
         self.check_end()
         self.assertIn("v1 has cleaned up", self.events())
 
+    def test_a_crash_is_reported(self) -> None:
+        command = "perl -e 'kill KILL => $$'"
+        self.check_red(self.start("v1", Changes(command=command)), "Killed")
+
+    def test_the_command_inherits_open_files(self) -> None:
+        command = "echo eight >&8; echo seven >&7; cat /dev/fd/8 /dev/fd/7 | tr a-z A-Z"
+        run = self.start("v1", Changes(before="exec 8>a 7>b", command=command))
+        self.check_green(run)
+        self.assertIn("EIGHT\nSEVEN", run.log)
+
     def test_a_command_that_the_runner_expands_works(self) -> None:
         command = "echo $LOCK_KEY is $$TICKETLOCK_KEY"
         run = self.start("v1", Changes({"command": command}))
