@@ -82,6 +82,22 @@ fn a_panic_leaves_with_lock_only_after_the_unlock() {
 }
 
 #[test]
+fn a_stall_beyond_the_lease_is_not_confirmed() {
+    let server = runtime_with(1);
+    let address = server.block_on(serve());
+    // The client stands still between the calls of `block_on`, as if its process had stalled.
+    let application = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let builder = Client::builder().runtime(application.handle().clone());
+    let connecting = builder.endpoint(address.to_string()).connect();
+    let client = application.block_on(connecting).expect("connected");
+    let guard = application.block_on(async { client.lock("k").ttl(TTL).await.expect("free") });
+
+    let rival = async { connect(address, "rival").await.lock("k").await };
+    let _successor = server.block_on(rival).expect("granted after the lease");
+    assert!(application.block_on(guard.confirmed()).is_err());
+}
+
+#[test]
 fn an_embedded_server_frees_its_directory_when_the_runtime_ends() {
     let dir = tempfile::tempdir().expect("a directory");
     for _ in 0..3 {
