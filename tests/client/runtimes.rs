@@ -1,5 +1,6 @@
 //! Goal: the client does not depend on what the application does with its runtime.
 
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use test_support::server::{connect, serve};
 use test_support::{PATIENCE, side_by_side};
 use ticketlock::Embedded;
 use ticketlock_client::{Client, ClientBuilder, OnDisconnect, Outcome, Unlocked};
-use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::mpsc;
 
 /// A renewal may be late by two seconds before this lease ends.
@@ -18,6 +19,15 @@ const TTL: Duration = Duration::from_secs(3);
 async fn connect_patiently(builder: ClientBuilder, owner: &str) -> Client {
     let builder = builder.owner(owner).connect_timeout(PATIENCE);
     builder.connect().await.expect("connected")
+}
+
+/// Returns a client that only runs inside `block_on` of the returned runtime.
+fn connect_on_this_thread(address: SocketAddr) -> (Runtime, Client) {
+    let application = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let builder = Client::builder().runtime(application.handle().clone());
+    let connecting = builder.endpoint(address.to_string()).connect();
+    let client = application.block_on(connecting).expect("connected");
+    (application, client)
 }
 
 #[test]
@@ -68,10 +78,7 @@ fn a_panic_leaves_with_lock_only_after_the_unlock() {
     let server = runtime_with(1);
     let address = server.block_on(serve());
     // The client stands still as soon as the panic leaves `block_on`, as if its process had ended.
-    let application = Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let builder = Client::builder().runtime(application.handle().clone());
-    let connecting = builder.endpoint(address.to_string()).connect();
-    let client = application.block_on(connecting).expect("connected");
+    let (application, client) = connect_on_this_thread(address);
 
     let work = client.with_lock::<()>(client.lock("k"), async |_| resume_unwind(Box::new("a bug")));
     let panic = catch_unwind(AssertUnwindSafe(|| application.block_on(work))).expect_err("passed on");
@@ -86,10 +93,7 @@ fn a_stall_beyond_the_lease_is_not_confirmed() {
     let server = runtime_with(1);
     let address = server.block_on(serve());
     // The client stands still between the calls of `block_on`, as if its process had stalled.
-    let application = Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let builder = Client::builder().runtime(application.handle().clone());
-    let connecting = builder.endpoint(address.to_string()).connect();
-    let client = application.block_on(connecting).expect("connected");
+    let (application, client) = connect_on_this_thread(address);
     let guard = application.block_on(async { client.lock("k").ttl(TTL).await.expect("free") });
 
     let rival = async { connect(address, "rival").await.lock("k").await };
