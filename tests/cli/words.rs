@@ -28,7 +28,7 @@ fn end_requests(server: &ServerProcess) -> [&'static str; 10] {
     check(server, "lock k --owner succeeded --once a true", 0);
     check(server, "lock k --owner skipped --once a true", 0);
     check(server, "lock k --owner failed false", 1);
-    check(server, "lock k --owner expired --max-hold 100ms sleep 600", 76);
+    check(server, "lock k --owner expired --max-hold 1s sleep 600", 76);
     let stopped = Running::holding(server, "k --owner stopped", JOB);
     stopped.signal(Signal::TERM);
     stopped.finish();

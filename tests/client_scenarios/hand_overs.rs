@@ -1,5 +1,6 @@
 //! Goal: an unlock by token records only a reported outcome, and a client knows who has released its lock.
 
+use serde_json::Value;
 use test_support::cli_server::ServerProcess;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
@@ -61,6 +62,23 @@ pub fn a_lost_lock_is_not_detached(language: Language) {
     link.send_replace(Link::Open);
     let (kind, value) = agent.next_event("it");
     assert!(["lost", "failed"].contains(&kind.as_str()), "{kind} {value}");
+}
+
+pub fn a_holder_learns_of_an_unlock_when_it_reconnects(language: Language) {
+    let server = ServerProcess::start();
+    let runtime = Runtime::new().expect("a runtime");
+    let (link, mut agent) = runtime.block_on(start_behind_proxy(language, &server));
+    let token = agent.ask("lock it k 600000 -", "granted");
+    link.send_replace(Link::Reset);
+    wait_until("the server sees the disconnect", || {
+        let shown = server.run(&["show", "k", "-o", "json"]).stdout;
+        let state: Value = serde_json::from_slice(&shown).expect("JSON");
+        state.pointer("/holders/0/connected") == Some(&Value::Bool(false))
+    });
+    unlock_by_command(&server, "k", &token);
+
+    link.send_replace(Link::Open);
+    assert_eq!(agent.expect("it", "lost"), "UNLOCKED");
 }
 
 /// Each unlock loses the response to its first attempt, so the client only sees that to the repetition.

@@ -48,6 +48,23 @@ pub fn a_hold_has_time_limits(language: Language) {
     agent.ask("lock next other 30000 300", "refused");
 }
 
+/// A client stops relying on a lease shortly before the server ends it. That must not look like a disconnect.
+pub fn the_history_names_the_deadline_that_ended_a_lock(language: Language) {
+    let (server, mut agent) = start(language);
+    agent.ask("lock limited limited 30000 - record_run max_hold=3000", "granted");
+    agent.expect("limited", "lost");
+    agent.ask("lock revoked revoked 3000 - record_run notify", "granted");
+    server.run(&["revoke", "revoked", "--within", "4s", "--reason", "please"]);
+    agent.expect("revoked", "asked");
+    agent.expect("revoked", "lost");
+
+    for (key, result) in [("limited", "expired"), ("revoked", "revoked")] {
+        agent.lock(&format!("after-{key}"), key);
+        let history = String::from_utf8(server.run(&["history", key]).stdout).expect("text");
+        assert!(history.lines().any(|line| line.starts_with(result)), "{key}: {history}");
+    }
+}
+
 pub fn a_holder_is_asked_for_its_lock(language: Language) {
     let (server, mut agent) = start(language);
     agent.ask("lock holder k 30000 - notify", "granted");

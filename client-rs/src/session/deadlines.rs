@@ -220,12 +220,16 @@ impl<C: LockObserver> SessionState<C> {
             } else {
                 reason_at_lease_end(entry)
             };
-            expired_ids.push((*id, reason));
+            let is_at_deadline = !entry.is_unanswered() && entry.hold().is_some_and(Hold::lease_reaches_deadline);
+            expired_ids.push((*id, reason, is_at_deadline));
         }
 
-        for (id, reason) in expired_ids {
-            // Send an unlock, because the server may still hold the lock.
-            self.abandon(id, now);
+        for (id, reason, is_at_deadline) in expired_ids {
+            // Send an unlock, because the server may still hold the lock. At `max_hold` or a revoke's deadline, a
+            // running server is about to end the lock itself, and an unlock would make it record a disconnect instead.
+            if !(is_at_deadline && self.is_welcomed) {
+                self.abandon(id, now);
+            }
             self.report_loss(id, reason);
         }
     }

@@ -17,16 +17,11 @@ fn reentry(options: LockOptions) -> LockOptions {
 
 #[test]
 fn the_renewal_and_the_loss_are_earlier_by_the_margin() {
-    let ends_with_lease = LockOptions {
-        max_hold: Some(millis(30_000)),
-        ..work(30_000)
-    };
     for (options, renewal, loss, unlock) in [
         (work(30_000), 5_000, 24_400, 30_000),
         (work(3_000), 500, 2_440, 3_000),
         (work(1_500), 500, 1_470, 1_470),
         (guard(30_000), 10_000, 29_400, 29_400),
-        (ends_with_lease, 10_000, 29_400, 29_400),
     ] {
         for is_plain in [false, true] {
             let mut timeline = Timeline::new(is_plain);
@@ -39,6 +34,23 @@ fn the_renewal_and_the_loss_are_earlier_by_the_margin() {
             let is_abandoned = matches!(&*calls, [(at, Call::Unlock(call))] if call.abandoned && *at == unlock);
             assert!(is_abandoned, "{calls:?}");
         }
+    }
+}
+
+#[test]
+fn a_lease_that_ends_with_max_hold_has_no_margin_and_needs_no_unlock() {
+    for is_plain in [false, true] {
+        let mut timeline = Timeline::new(is_plain);
+        let status = timeline.hold(LockOptions {
+            max_hold: Some(millis(30_000)),
+            ..work(30_000)
+        });
+        assert_eq!(timeline.run_until_lost(&status), 29_400);
+        assert_eq!(timeline.first_renewal(), Some(10_000));
+
+        timeline.run_until(31_000);
+        let calls = timeline.calls_since(29_400);
+        assert!(calls.is_empty(), "{calls:?}");
     }
 }
 
