@@ -12,6 +12,8 @@ use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::programs::serve_command;
 use test_support::wait::wait_until;
 
+use crate::running::{Running, assert_has};
+
 /// Runs a command whose arguments contain no spaces. Returns all its output.
 #[track_caller]
 pub fn check(server: &ServerProcess, line: &str, status: i32) -> String {
@@ -153,6 +155,15 @@ fn max_hold_counts_as_a_loss_and_as_a_failure() {
     assert_eq!(run["event"], "expired");
     assert_eq!(run["reason"], "MAX_HOLD");
     assert_eq!(run["outcome"]["status"], "FAILURE");
+}
+
+#[test]
+fn a_job_that_exits_with_0_at_max_hold_does_not_blame_the_server() {
+    let server = ServerProcess::start();
+    let script = "trap 'exit 0' TERM; echo ready; sleep 600 & wait";
+    let finished = Running::holding(&server, "job --once a --max-hold 4s", script).finish();
+    assert_has(&finished.messages, &["exited with 0 after losing the lock"]);
+    check(&server, "lock job --once a false", 1);
 }
 
 #[test]

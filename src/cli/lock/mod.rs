@@ -222,6 +222,7 @@ async fn run_command(
         code,
         stops: command.stops(),
         was_killed,
+        had_lost_lock: lost_reason.is_some(),
     };
     let is_lost = match lost_reason {
         None => !release::after_command(client, guard, &ending, args).await,
@@ -258,7 +259,12 @@ fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     }
 
     if ending.code == 0 && args.depends_on_runs() {
-        let problem = "the child process exited with 0, but no server acknowledged its success; the job may run again";
+        let problem = if ending.had_lost_lock {
+            "the child process exited with 0 after losing the lock, so the run does not count as a success; the job \
+             can run again"
+        } else {
+            "the child process exited with 0, but no server acknowledged its success; the job may run again"
+        };
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
     }

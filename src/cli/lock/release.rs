@@ -23,6 +23,8 @@ pub struct Ending {
     /// True if the supervisor was killed. The caller has then abandoned the lock itself, so that is not reported as a
     /// loss.
     pub was_killed: bool,
+    /// True if the lock was lost while the command ran.
+    pub had_lost_lock: bool,
 }
 
 impl Ending {
