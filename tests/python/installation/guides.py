@@ -119,10 +119,11 @@ class Guides:
         self.operate(FREEZES, "promote deploy/db")
         job.expect_status(0)
 
-        self.operate(FREEZES, "thaw deploy/")
+        thaw = self.example(FREEZES, "thaw deploy/")
+        self.operator.type(thaw)
         self.operate(FREEZES, "--until")
         job = self.start_frozen("ticketlock lock deploy/web -- ./deploy.sh")
-        self.operate(FREEZES, "thaw deploy/")
+        self.operator.type(thaw)
         job.expect_status(0)
 
     def hotfix(self, deploy: str) -> None:

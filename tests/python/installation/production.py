@@ -276,18 +276,19 @@ class ProductionTest(HostsTest):
         waiter = self.app.admin.start(self.next_block("app"))
         waiter.expect("waiting for jobs/drill")
 
-        def tickets() -> list[str]:
+        def connected_tickets() -> list[str]:
             lock = json.loads(self.computer.type("ticketlock show jobs/drill -o json"))
-            return [request["ticket"] for request in lock["holders"] + lock["waiters"]]
+            requests = lock["holders"] + lock["waiters"]
+            return [request["ticket"] for request in requests if request["connected"]]
 
-        before = tickets()
+        before = connected_tickets()
         self.assertEqual(len(before), 2)
         killed, standby = self.wait_for_roles()
         self.machines[killed].type(self.next_block("the active server"))
         self.wait_for_log("status=9/KILL")
         self.assertEqual(self.wait_for_roles("UNREACHABLE"), [standby, killed])
+        wait_for("the same holder and waiter", lambda: connected_tickets() == before)
         self.assertRegex(self.on(COMPUTER), r"(?m)^holding +jobs/.*\nwaiting 1 +jobs/")
-        self.assertEqual(tickets(), before)
 
         holder.press_enter()
         waiter.expect("^my turn")

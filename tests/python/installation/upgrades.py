@@ -27,6 +27,11 @@ UPGRADE = "dpkg --install ticketlock_*.deb"
 LOCK = "lock jobs/held --detach --ttl=1h --quiet"
 
 
+def setUpModule() -> None:
+    # The first build downloads crates, which is impossible once a test has entered its own network.
+    baseline_tree()
+
+
 class PackageTest(HostsTest):
     def setUp(self) -> None:
         super().setUp()
