@@ -387,7 +387,7 @@ DEFECTS = [
      [*SCENARIOS, "rust::a_lease_counts_from_its_request"]),
     ("deadline-as-disconnect", "the history names the deadline that ended a Rust lock", SESSION + "deadlines.rs",
      "!(is_at_deadline && self.is_welcomed)", "!is_at_deadline || self.is_welcomed",
-     [*SCENARIOS, "rust::the_history_names_the_deadline"]),
+     [*CLIENT, "needs_no_unlock"]),
     ("python-foreign-unlock", "another's unlock is a loss in Python", "clients/python/src/ticketlock/_ticket.py",
      "response.released_by == _api.RELEASED_BY_OTHER", "False",
      [*SCENARIOS, "python::a_repeated_unlock_knows_who_has_released"]),
