@@ -27,7 +27,10 @@ ASYNCHRONOUS = "asynchronous replication"
 class DurabilityReportTest(unittest.TestCase):
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.admin = self.enterContext(empty_postgres("--wal-level=logical"))
+        # A backup's checkpoint must not remove the WAL that a concurrent backup is about to reserve.
+        options = ["--wal-level=logical", "--wal-keep-size=1GB"]
+        options.append("--shared-preload-libraries=pg_stat_statements")
+        self.admin = self.enterContext(empty_postgres(*options))
         psql(self.admin, "create role app login; grant create on schema public to app")
 
     def serve(self):
@@ -50,13 +53,11 @@ class DurabilityReportTest(unittest.TestCase):
 
     def report_after_next_check(self, server):
         """Waits for the start of two checks, so that one has seen the present state and was published."""
-        query = "select max(query_start) from pg_stat_activity where usename = 'app' and query ~ 'pg_stat_replication|fsync'"
-        starts = set()
-        wait_for(
-            "two more checks",
-            lambda: starts.add(psql(self.admin, query)[:19]) or len(starts) > 3,
-            0.3,
-        )
+        # pg_stat_activity would miss checks, because other queries follow on the same connection.
+        psql(self.admin, "create extension pg_stat_statements")
+        query = "select sum(calls) from pg_stat_statements where query ~ '^select current_setting.* <> '"
+        earlier = int(psql(self.admin, query))
+        wait_for("two more checks", lambda: int(psql(self.admin, query)) >= earlier + 2)
         return readyz(server)
 
     def set_synchronous_standbys(self, names):
