@@ -306,6 +306,33 @@ def the_cache_of_the_jvm_makes_no_second_holder(scene: Scene) -> None:
     assert not holders(stranger, "held"), "the other store has granted the lock"
 
 
+def the_cache_of_the_jvm_loses_no_lock_right_after_a_lookup(scene: Scene) -> None:
+    """Another store takes the address within the second for which the JVM caches it."""
+    if scene.client != "Java":
+        return
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    # A reconnect is much quicker than the first connection, so its cache entry is still new afterwards.
+    holder.signal(signal.SIGSTOP)
+    server.stop()
+    server = scene.serve(scene.address)
+    pause(1.5)
+    holder.signal(signal.SIGCONT)
+    wait_for("the reconnect", lambda: is_connected(server, "held"), pause_seconds=0.01)
+
+    scene.dns.remove(scene.name)
+    server.process.kill()
+    server.process.wait()
+    scene.serve(scene.address, store="memory:")
+    pause(ATTEMPTS_SECONDS)
+    assert holder.is_held("held"), "the client has accepted the other store"
+
+    moved = scene.serve(scene.other_address)
+    scene.dns.answer(scene.name, scene.other_address)
+    expect_return(holder, moved)
+
+
 def the_cache_of_the_jvm_hides_no_rejection_and_expires(scene: Scene) -> None:
     if scene.client != "Java":
         return
@@ -454,6 +481,7 @@ CASES = [
     a_new_request_fails_without_dns,
     a_lookup_that_hangs_is_replaced,
     a_container_restart_gives_the_address_to_another_store,
+    the_cache_of_the_jvm_loses_no_lock_right_after_a_lookup,
     another_store_gets_no_lock_and_a_late_answer_wins,
     a_holder_survives_a_take_over,
     a_removed_container_does_not_delay_retries,

@@ -83,7 +83,7 @@ final class AddressSearch {
     }
 
     boolean isFresh = takeIfFresh(new Target(server, attempt.route), lookup, now);
-    if (attempt.seenStore != null || knowsStore && lookup.mayBeStale) {
+    if (attempt.seenStore != null || knowsStore && lookup.mayBeStale(startedAt)) {
       isFresh = false;
     } else if (!knowsStore && lookup.hasAddresses() && now < lookup.latestUntil) {
       // A new client cannot fall back on remembered addresses, and may need several attempts.

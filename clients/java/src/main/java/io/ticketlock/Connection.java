@@ -635,8 +635,7 @@ final class Connection implements Transport.Listener {
         && (!attempt.hasResolved || cause instanceof UnavailableException)) {
       // The remembered address may now belong to an unrelated server, so do not trust its redirect.
       // Its rejection only counts while DNS works: most lookups then hit the JVM's cache, which
-      // must
-      // not disguise an invalid access token as an outage.
+      // must not disguise an invalid access token as an outage.
       String reason = cause instanceof UnavailableException ? cause.reason() : "UNAVAILABLE";
       error =
           new UnavailableException(

@@ -30,9 +30,6 @@ final class HostLookup {
   /** No newer result can be expected before this time, given how long lookups have taken. */
   long latestUntil;
 
-  /** The last result is an entry of the JVM's DNS cache that is no longer fresh. */
-  boolean mayBeStale;
-
   private final Loop loop;
   private final String host;
 
@@ -80,6 +77,14 @@ final class HostLookup {
   /** True if the last lookup succeeded and no newer one is slow. */
   boolean resolves(long now) {
     return hasSucceeded && !isSlow(now);
+  }
+
+  /**
+   * True if the last result is an entry of the JVM's DNS cache that is no longer fresh, or that
+   * predates the loss of the server, whose address may have been reassigned since.
+   */
+  boolean mayBeStale(long serverLostAt) {
+    return entrySeenAt < serverLostAt || answeredAt - entrySeenAt > FRESH_NANOS;
   }
 
   boolean hasAddresses() {
@@ -134,7 +139,6 @@ final class HostLookup {
     if (found.get(0) != cacheEntry()) {
       entrySeenAt = answeredAt;
     }
-    mayBeStale = answeredAt - entrySeenAt > FRESH_NANOS;
     addresses = found;
   }
 
