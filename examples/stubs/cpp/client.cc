@@ -46,6 +46,11 @@ struct NotAcquired : LockError {
   using LockError::LockError;
 };
 
+// The server has ended the request, so there is nothing to withdraw.
+struct Refused : LockError {
+  using LockError::LockError;
+};
+
 std::string Variable(const char* name) {
   const char* value = std::getenv(name);
   const std::string text = value == nullptr ? "" : value;
@@ -159,16 +164,18 @@ v1::UnlockResult Unlock(const v1::UnlockRequest& request) {
   return response.result();
 }
 
-// Cancels a request that may be queued, granted or still on its way. In an outage, it continues in the background.
+// Cancels a request that may be queued, granted or still on its way. After 250 ms, it continues in the background.
 void Withdraw(const v1::LockRequest& lock) {
   v1::UnlockRequest request;
   request.set_key(lock.key());
   request.set_owner(lock.owner());
   request.set_request_id(lock.request_id());
   std::packaged_task<void()> cleanup([request] {
-    if (Unlock(request) != v1::UNLOCK_RESULT_NOT_FOUND) return;
-    std::this_thread::sleep_for(100ms);
-    Unlock(request);
+    // On a busy server, `Unlock` can overtake the request by seconds.
+    for (const auto pause : {0ms, 100ms, 4000ms}) {
+      std::this_thread::sleep_for(pause);
+      if (Unlock(request) != v1::UNLOCK_RESULT_NOT_FOUND) return;
+    }
   });
   const std::future<void> done = cleanup.get_future();
   std::thread(std::move(cleanup)).detach();
@@ -208,7 +215,7 @@ uint64_t Acquire(v1::LockRequest request, Clock::duration timeout, const std::fu
       if (event.queued().has_holder()) blocker = Describe(event.queued().holder());
       if (event.refused().has_obstacle()) blocker = Describe(event.refused().obstacle());
       if (event.has_granted() || event.has_lost()) blocker.clear();
-      if (event.has_refused()) throw LockError(v1::RefusedReason_Name(event.refused().reason()));
+      if (event.has_refused()) throw Refused(v1::RefusedReason_Name(event.refused().reason()));
       if (event.has_lost()) throw LockError("the lock was lost");
       if (event.has_granted()) {
         token = event.granted().fencing_token();
@@ -256,7 +263,7 @@ void WithLock(const std::string& key, const std::function<void(uint64_t token, c
   try {
     token = Acquire(request, timeout, check_stop, blocker);
   } catch (const LockError& error) {
-    Withdraw(request);
+    if (dynamic_cast<const Refused*>(&error) == nullptr) Withdraw(request);
     throw NotAcquired(std::string("not acquired: ") + error.what() + (blocker.empty() ? "" : " (" + blocker + ")"));
   } catch (...) {
     Withdraw(request);

@@ -39,6 +39,11 @@ type notAcquiredError struct{ cause error }
 func (e notAcquiredError) Error() string { return "not acquired: " + e.cause.Error() }
 func (e notAcquiredError) Unwrap() error { return e.cause }
 
+// A refusedError means that the server has ended the request, so there is nothing to withdraw.
+type refusedError struct{ reason v1.RefusedReason }
+
+func (e refusedError) Error() string { return e.reason.String() }
+
 // A renewFunc restarts the lease. It returns an operator's request to release the lock, or nil if there is none.
 type renewFunc func() (*v1.RevokeRequested, error)
 
@@ -58,7 +63,9 @@ func withLock(ctx context.Context, key string, lockMetadata map[string]string, w
 	}
 	token, err := acquire(ctx, request)
 	if err != nil {
-		withdraw(&v1.UnlockRequest{Key: key, Owner: request.Owner, RequestId: request.RequestId})
+		if _, isRefused := errors.AsType[refusedError](err); !isRefused {
+			withdraw(&v1.UnlockRequest{Key: key, Owner: request.Owner, RequestId: request.RequestId})
+		}
 		return notAcquiredError{err}
 	}
 
@@ -124,7 +131,7 @@ func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.Loc
 			*blocker = describeHolder(event.GetQueued().Holder)
 		case event.GetRefused() != nil:
 			*blocker = cmp.Or(describe(event.GetRefused().Obstacle), *blocker)
-			return 0, errors.New(event.GetRefused().Reason.String())
+			return 0, refusedError{event.GetRefused().Reason}
 		case event.GetLost() != nil:
 			return 0, errLost
 		}
@@ -183,14 +190,17 @@ func unlock(request *v1.UnlockRequest) (result v1.UnlockResult, err error) {
 	return result, err
 }
 
-// withdraw cancels a request that may be queued, granted or still on its way. In an outage, it continues in the background.
+// withdraw cancels a request that may be queued, granted or still on its way. After 250 ms, it continues in the background.
 func withdraw(request *v1.UnlockRequest) {
 	waiting, done := context.WithTimeout(context.Background(), 250*time.Millisecond)
 	go func() {
 		defer done()
-		if result, _ := unlock(request); result == v1.UnlockResult_UNLOCK_RESULT_NOT_FOUND {
-			time.Sleep(100 * time.Millisecond)
-			unlock(request)
+		// On a busy server, Unlock can overtake the request by seconds.
+		for _, pause := range []time.Duration{0, 100 * time.Millisecond, 4 * time.Second} {
+			time.Sleep(pause)
+			if result, _ := unlock(request); result != v1.UnlockResult_UNLOCK_RESULT_NOT_FOUND {
+				return
+			}
 		}
 	}()
 	<-waiting.Done()

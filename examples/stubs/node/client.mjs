@@ -28,6 +28,9 @@ class LockError extends Error {}
 /** The work has not started, so the call is safe to retry. */
 class NotAcquired extends LockError {}
 
+/** The server has ended the request, so there is nothing to withdraw. */
+class Refused extends LockError {}
+
 /**
  * Waits up to `timeoutMs` for the lock, then returns `work(token, renew)`. Calls may run concurrently.
  *
@@ -51,8 +54,10 @@ async function withLock(key, work, options = {}) {
     }
     signal?.throwIfAborted();
   } catch (cause) {
-    // In an outage, the cleanup continues in the background.
-    await Promise.race([withdraw(ids).catch(() => {}), sleep(250)]);
+    if (!(cause instanceof Refused)) {
+      // If the cleanup takes longer, it continues in the background.
+      await Promise.race([withdraw(ids).catch(() => {}), sleep(250)]);
+    }
     const why = wait.blocker && ` (${wait.blocker})`;
     throw new NotAcquired(`not acquired: ${cause?.message}${why}`, { cause });
   }
@@ -93,7 +98,7 @@ async function awaitGrant(wait, locks, ...options) {
       if (refused?.obstacle) wait.blocker = describe(refused.obstacle);
       if (granted || lost) wait.blocker = "";
       if (granted) return granted.fencingToken;
-      if (refused) throw new LockError(refused.reason);
+      if (refused) throw new Refused(refused.reason);
       if (lost) throw new LockError("the lock was lost");
       isQueued = true;
     }
@@ -132,9 +137,10 @@ async function unlock(request) {
 
 /** Cancels a request that may be queued, granted or still on its way. */
 async function withdraw(ids) {
-  if ((await unlock(ids)) === "UNLOCK_RESULT_NOT_FOUND") {
-    await sleep(100);
-    await unlock(ids);
+  // On a busy server, `Unlock` can overtake the request by seconds.
+  for (const pauseMs of [0, 100, 4000]) {
+    await sleep(pauseMs, undefined, { ref: false }); // Lets the process exit.
+    if ((await unlock(ids)) !== "UNLOCK_RESULT_NOT_FOUND") return;
   }
 }
 

@@ -35,6 +35,10 @@ class NotAcquired(LockError):
     """The work has not started, so the call is safe to retry."""
 
 
+class Refused(LockError):
+    """The server has ended the request, so there is nothing to withdraw."""
+
+
 def with_lock[T](
     key: str,
     work: Callable[[int, Renew], T],
@@ -56,8 +60,10 @@ def with_lock[T](
         token = acquire({**ids, "metadata": metadata}, deadline, check_stop)
         if monotonic() - started >= min(1, TTL_SECONDS / 10):
             renew(key, token, deadline)  # A late grant may be stale.
+    except Refused as error:
+        raise NotAcquired(f"not acquired: {error}") from error
     except BaseException as error:
-        # In an outage, the cleanup continues in the background.
+        # If the cleanup takes longer, it continues in the background.
         cleanup = threading.Thread(target=withdraw, args=[ids], daemon=True)
         cleanup.start()
         cleanup.join(0.25)
@@ -104,7 +110,7 @@ def acquire(
                     blocker = describe(pb.Obstacle(holder=event.queued.holder))
                 if event.HasField("refused"):
                     blocker = describe(event.refused.obstacle) or blocker
-                    raise LockError(pb.RefusedReason.Name(event.refused.reason))
+                    raise Refused(pb.RefusedReason.Name(event.refused.reason))
                 if event.HasField("lost"):
                     blocker = ""
                     raise LockError("the lock was lost")
@@ -121,7 +127,7 @@ def acquire(
             token = call(await_grant, deadline)
     except LockError as error:
         if blocker:
-            raise LockError(f"{error} ({blocker})") from error
+            raise type(error)(f"{error} ({blocker})") from error
         raise
     check_stop()
     return token
@@ -165,9 +171,11 @@ def unlock(fields: dict[str, Any]) -> Any:
 def withdraw(ids: dict[str, Any]) -> None:
     """Cancels a request that may be queued, granted or still on its way."""
     with suppress(Exception):
-        if unlock(ids) == pb.UNLOCK_RESULT_NOT_FOUND:
-            sleep(0.1)
-            unlock(ids)
+        # On a busy server, `Unlock` can overtake the request by seconds.
+        for pause in (0, 0.1, 4):
+            sleep(pause)
+            if unlock(ids) != pb.UNLOCK_RESULT_NOT_FOUND:
+                return
 
 
 def call[T](send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:

@@ -16,6 +16,9 @@ class LockError < StandardError; end
 # The block has not started, so the call is safe to retry.
 class NotAcquired < LockError; end
 
+# The server has ended the request, so there is nothing to withdraw.
+class Refused < LockError; end
+
 # Waits up to `timeout` seconds for the lock, then yields `token, renew` and returns the block's result. Thread-safe.
 #
 # The block must call `renew` between its steps, and should stop if that returns an operator's revoke request.
@@ -59,8 +62,8 @@ def acquire(key, metadata, deadline, check_stop)
 rescue LockError => error
   raise NotAcquired, "not acquired: #{error.message}#{" (#{blocker})" if blocker}"
 ensure
-  # In an outage, the cleanup continues in the background.
-  Thread.new { withdraw(ids) }.join(0.25) unless is_acquired
+  # If the cleanup takes longer, it continues in the background.
+  Thread.new { withdraw(ids) }.join(0.25) unless is_acquired || error.is_a?(Refused)
 end
 
 # Returns the fencing token, or nil if the stream ends while the request is queued. Yields what blocks the request.
@@ -79,7 +82,7 @@ def await_grant(locks, options, fields, deadline)
     yield event.refused.obstacle if event.refused&.obstacle
     yield V1::Obstacle.new if event.granted || event.lost
     return event.granted.fencing_token if event.granted
-    raise LockError, event.refused.reason.to_s if event.refused
+    raise Refused, event.refused.reason.to_s if event.refused
     raise LockError, "the lock was lost" if event.lost
 
     is_queued = true
@@ -125,10 +128,11 @@ end
 
 # Cancels a request that may be queued, granted or still on its way.
 def withdraw(ids)
-  return unless unlock(ids) == :UNLOCK_RESULT_NOT_FOUND
-
-  sleep 0.1
-  unlock(ids)
+  # On a busy server, `Unlock` can overtake the request by seconds.
+  [0, 0.1, 4].each do |pause|
+    sleep pause
+    break unless unlock(ids) == :UNLOCK_RESULT_NOT_FOUND
+  end
 rescue StandardError
   nil
 end

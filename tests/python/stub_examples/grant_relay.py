@@ -10,6 +10,7 @@ second for its repetitions.
 - `swallow` keeps the connection open, but forwards nothing more on it.
 
 With `--hold-releases`, it treats the response to a successful `Unlock` in the same way, and prints `release`.
+With `--hold-request`, it does so with the first request, prints `request`, and never forwards the client's cancellation of it.
 """
 
 import os
@@ -21,6 +22,7 @@ import threading
 from proxies.stream_relay import (
     DATA,
     HEADER_BYTES,
+    HEADERS,
     INTERNAL_ERROR,
     RST_STREAM,
     RelayedConnection,
@@ -28,6 +30,7 @@ from proxies.stream_relay import (
 )
 from stubs import lock_pb2
 
+GOAWAY = 7
 MESSAGE_HEADER = struct.Struct(">?I")
 RELEASED = lock_pb2.UnlockResponse(result="UNLOCK_RESULT_RELEASED").SerializeToString()
 
@@ -64,6 +67,12 @@ def action_for(event: str) -> str:
         return action
 
 
+def delay_request(frame: bytes) -> str:
+    if not frame or frame[3] in (RST_STREAM, GOAWAY):
+        return "swallow"
+    return action_for("request") if frame[3] == HEADERS else "forward"
+
+
 class DisturbedConnection(RelayedConnection):
     def setup(self) -> None:
         os.write(1, b"connection\n")
@@ -73,6 +82,8 @@ class DisturbedConnection(RelayedConnection):
         action = "forward"
         if "--hold-releases" in sys.argv and is_release(frame):
             action = action_for("release")
+        elif "--hold-request" in sys.argv and source is self.request:
+            action = delay_request(frame)
         elif source is self.upstream and (token := granted_token(frame)):
             action = action_for(f"grant {token}")
 

@@ -231,6 +231,24 @@ def silent_endpoint_and_cancellation(scene: Scene) -> None:
     move_on_after(scene, "cancelled/key", seconds=1)
 
 
+def overtaken_request(scene: Scene) -> None:
+    """A request that reaches the server after its caller has given up does not block the key for a lease."""
+    relay = GrantRelay(scene.site, "--hold-request")
+    scene.site.variables["TICKETLOCK_ENDPOINT"] = f"{relay.endpoint},127.0.0.1:8476"
+    service = Service(scene)
+    service.call(KEY, timeout=1)
+    relay.expect("^request$")
+    assert service.next_result().outcome == "not-acquired"
+
+    relay.decide("forward")
+    scene.site.variables["TICKETLOCK_ENDPOINT"] = "127.0.0.1:8476"
+    wait_for(
+        "the release of the late grant",
+        lambda: "released" in scene.command(f"history {KEY}"),
+    )
+    check_free(scene, KEY)
+
+
 def very_short_timeouts(scene: Scene) -> None:
     """Calls that leave the server no time to answer do not send the others to the next endpoint."""
     service = Service(scene)

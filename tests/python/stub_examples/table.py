@@ -44,6 +44,7 @@ QUICK: Table = {
     services.other_blockers: LocalSite,
     services.silent_endpoint: LocalSite,
     services.silent_endpoint_and_cancellation: LocalSite,
+    services.overtaken_request: LocalSite,
     services.very_short_timeouts: LocalSite,
     services.timeout_in_an_outage: LocalSite,
 }
