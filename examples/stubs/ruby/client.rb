@@ -162,7 +162,10 @@ def call(deadline = Float::INFINITY)
         raise LockError, problem
       end
     ensure
-      MUTEX.synchronize { connection.calls -= 1 }
+      MUTEX.synchronize do
+        connection.calls -= 1
+        close_if_unused(connection)
+      end
     end
 
     sleep 0.2
@@ -176,9 +179,14 @@ def move_on(failed, problem)
     next unless CONNECTIONS.any? { |open| open.equal?(failed) }
 
     warn problem
-    CONNECTIONS.clear # They close when they are garbage collected.
+    CONNECTIONS.slice!(0..).each { |replaced| close_if_unused(replaced) }
     ENDPOINTS.rotate!
   end
+end
+
+# Closes a replaced connection after its last call. It would otherwise keep reconnecting until it is garbage collected.
+def close_if_unused(connection)
+  connection.channel.close if connection.calls.zero? && CONNECTIONS.none? { |open| open.equal?(connection) }
 end
 
 def connect
@@ -190,8 +198,9 @@ def connect
     credentials = GRPC::Core::ChannelCredentials.new(ca && File.read(ca))
   end
   # Without this option, all channels to an address share one TCP connection.
-  locks = V1::LockService::Stub.new(address, credentials, channel_args: { "grpc.use_local_subchannel_pool" => 1 })
-  CONNECTIONS.push(Connection.new(endpoint, locks, 0)).last
+  channel = GRPC::Core::Channel.new(address, { "grpc.use_local_subchannel_pool" => 1 }, credentials)
+  locks = V1::LockService::Stub.new(address, credentials, channel_override: channel)
+  CONNECTIONS.push(Connection.new(endpoint, channel, locks, 0)).last
 end
 
 def headers
@@ -214,7 +223,7 @@ def now
   Process.clock_gettime(Process::CLOCK_MONOTONIC)
 end
 
-Connection = Struct.new(:endpoint, :locks, :calls)
+Connection = Struct.new(:endpoint, :channel, :locks, :calls)
 ENDPOINTS = (variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476").split(",")
 CONNECTIONS = [] # All lead to the first endpoint.
 MUTEX = Mutex.new

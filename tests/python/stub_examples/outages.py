@@ -1,5 +1,6 @@
 """Situations in which a server or the network fails."""
 
+import os
 import signal
 import time
 from collections.abc import Callable
@@ -15,6 +16,8 @@ from stub_examples.situations import TTL_SECONDS
 RETRY_SECONDS = 35
 # Longer than the time for which a server keeps the place of a disconnected waiter.
 LONG_OUTAGE_SECONDS = 25
+# The time in which gRPC reconnects many of the channels that failed during that outage.
+RECONNECT_SECONDS = 3
 # From this age of its request on, an example renews a grant before it starts to work.
 LATE_SECONDS = 1
 # The lease of `programs.short_lease`.
@@ -85,6 +88,11 @@ def slow_restart(scene: Scene) -> None:
     def start_late() -> None:
         pause(max(0, outage_end - time.monotonic()))
         scene.site.start_server()
+        scene.await_waiters(2)
+        # Each client has abandoned over a hundred channels, which must not reconnect.
+        pause(RECONNECT_SECONDS)
+        files = os.listdir(f"/proc/{scene.site.server.process.pid}/fd")
+        assert len(files) < 60, len(files)
 
     survive(scene, stop, start_late)
 
