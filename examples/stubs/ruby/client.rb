@@ -90,9 +90,9 @@ def await_grant(locks, options, fields, deadline)
   nil
 rescue GRPC::BadStatus
   raise unless is_queued
-rescue GRPC::Core::CallError => error
-  # grpc 1.51 raises this instead of a status if an open connection fails before the first response.
-  raise GRPC::Unavailable, error.message unless is_queued
+rescue GRPC::Core::CallError
+  # grpc 1.51 raises this instead of a status if an open connection fails or the deadline expires before the first response.
+  raise GRPC::Unavailable, "no response" unless is_queued
 ensure
   stream&.cancel
 end
