@@ -13,7 +13,7 @@ use test_support::wait::wait_until;
 
 const NO_TAKEOVER: &str = "no other server took over";
 
-fn start(store: &str) -> ServerProcess {
+pub fn start(store: &str) -> ServerProcess {
     ServerProcess::start_with(store, "127.0.0.1:0")
 }
 
@@ -22,13 +22,13 @@ fn wait_until_served(server: &ServerProcess) {
     assert!(output.status.success(), "{output:?}");
 }
 
-fn start_active(store: &str) -> ServerProcess {
+pub fn start_active(store: &str) -> ServerProcess {
     let server = start(store);
     wait_until_served(&server);
     server
 }
 
-fn wait_for_standby(active: &ServerProcess) {
+pub fn wait_for_standby(active: &ServerProcess) {
     wait_until("a standby is ready", || {
         String::from_utf8_lossy(&active.run(&["health"]).stdout).contains("\nSTANDBY ")
     });

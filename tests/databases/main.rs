@@ -15,5 +15,6 @@ mod postgres;
 mod servers;
 mod slow_links;
 mod standby;
+mod switchover;
 mod unknown_outcomes;
 mod unreachable;

@@ -1,6 +1,6 @@
 //! RPCs that do not wait for a lock: operations by fencing token, queries, backups and shutdown. Each call runs to
 //! completion on the client's own runtime, even if the caller drops its future. Most calls are safe to retry, and are
-//! retried once if the connection fails.
+//! retried if the connection fails.
 //!
 //! Operator calls are in [`operator`] and [`control`]. [`watch`] and [`follower`] stream changes.
 

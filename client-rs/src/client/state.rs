@@ -11,7 +11,7 @@ use crate::client::routes::Routes;
 use crate::client::runtime::Background;
 use crate::error::NO_RESPONSE;
 use crate::net::channel::Channel;
-use crate::net::connections::{Connections, CountedChannel};
+use crate::net::connections::{Connections, CountedChannel, Retries};
 use crate::net::options::TransportOptions;
 use crate::observer::Observer;
 use crate::platform::{Clock, Dial, Random};
@@ -106,8 +106,8 @@ impl ClientState {
         self.last_attach_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Sends a unary RPC with the client's call timeout. If the connection fails, retries once, on the next endpoint if
-    /// there is one.
+    /// Sends a unary RPC with the client's call timeout. If the connection fails, fails over and retries, as
+    /// [`Connections::prepare_retry`] decides.
     pub(crate) async fn unary<Q, A, F>(
         &self,
         request: Q,
@@ -118,7 +118,7 @@ impl ClientState {
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
         self.limit_lookup(self.connections.ensure_server()).await?;
-        let mut retries = 0;
+        let mut retries = Retries::new(self.clock.as_ref());
         let mut may_have_side_effects = false;
         loop {
             let (channel, generation) = self.connections.unary_channel()?;
@@ -155,16 +155,15 @@ impl ClientState {
         }
     }
 
-    /// Opens a stream with `call`, waiting at most `limit` for the response headers. If the connection fails, retries
-    /// once, on the next endpoint if there is one. Sets no gRPC deadline, because a proxy would apply it to the
-    /// stream's whole lifetime.
+    /// Opens a stream with `call`, waiting at most `limit` for the response headers. Retries like
+    /// [`unary`](Self::unary). Sets no gRPC deadline, because a proxy would apply it to the stream's whole lifetime.
     pub(crate) async fn open_stream<A, F: Future<Output = Result<Response<A>, Status>>>(
         &self,
         limit: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<(A, CountedChannel), Error> {
         self.connections.ensure_server().await?;
-        let mut retries = 0;
+        let mut retries = Retries::new(self.clock.as_ref());
         loop {
             let (reserved, generation) = self.connections.reserve_channel()?;
             match answer_within(limit, call(reserved.channel.clone())).await {

@@ -1,13 +1,16 @@
 //! The client's endpoints, and the channels to the current one. The client uses one endpoint from an ordered list at a
 //! time, and opens as many channels to it as its locks need.
 //!
-//! [`search`] chooses that endpoint, at first and after a failure. [`liveness`] replaces it if it stops responding.
+//! [`search`] chooses that endpoint, at first and after a failure. [`liveness`] replaces it if it stops responding,
+//! and [`retries`] decides when a failed call starts a search.
 
 mod liveness;
+mod retries;
 mod search;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub(crate) use self::retries::Retries;
 use crate::error::Error;
 use crate::net::channel::Channel;
 use crate::net::connector::{KnownServer, names_of, servers};
@@ -46,6 +49,8 @@ struct ConnectionsState {
     needs_version_check: bool,
     /// The current server has reported its admin socket, which it does only for clients on the same machine.
     is_local: bool,
+    /// The current server's store is a database, which a standby can share.
+    has_shared_store: bool,
 }
 
 /// The progress and result of the latest search, which all callers share.
@@ -141,6 +146,7 @@ impl ConnectionsState {
         self.has_connected = true;
         self.needs_version_check = false;
         self.is_local = !info.admin_socket.is_empty();
+        self.has_shared_store = matches!(info.store.as_str(), "postgres" | "etcd");
 
         if self.index != index
             && let Some(before) = self.servers.get(self.index)

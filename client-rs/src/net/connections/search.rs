@@ -31,10 +31,6 @@ pub(super) const SEARCH_DELAY: Duration = Duration::from_millis(100);
 const LOOKUP_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Bound: the redirects from a standby to the active server that one search round follows.
 const REDIRECTS_MAX: usize = 3;
-/// Bound: the immediate retries of a call that has reached a standby.
-const STANDBY_RETRIES_MAX: usize = 8;
-/// Bound: the searches of a call that keeps reaching a server that is shutting down. They last about 2 s.
-const DRAINING_RETRIES_MAX: usize = 20;
 
 impl Connections {
     /// Connects to the first endpoint at which a server responds.
@@ -81,31 +77,6 @@ impl Connections {
                 self.state().search.is_cooling_down = false;
             });
         }
-    }
-
-    /// Decides whether to retry a call that failed with `error` on a channel of `generation`, and fails over if the
-    /// first attempt hit a transport error. Returns an error if that failover finds no server.
-    pub(crate) async fn prepare_retry(
-        self: &Arc<Self>,
-        error: &Error,
-        generation: u64,
-        retries: &mut usize,
-    ) -> Result<bool, Error> {
-        *retries += 1;
-        if *retries == 1 && error.is_transport() {
-            self.fail_over(generation).await?;
-            return Ok(true);
-        }
-        // A server that is shutting down still calls itself active, so a search returns to it until its standby is ready.
-        let has_other_server = self.state().servers.len() > 1;
-        if error.reason() == "DRAINING" && has_other_server && *retries <= DRAINING_RETRIES_MAX {
-            sleep(SEARCH_DELAY).await;
-            self.fail_over(generation).await?;
-            return Ok(true);
-        }
-        // The active server has just responded on this connection, so `NOT_ACTIVE` means that a load balancer picks a
-        // server per request. A retry may reach the active one.
-        Ok(error.reason() == "NOT_ACTIVE" && *retries <= STANDBY_RETRIES_MAX)
     }
 
     /// Searches for a server, starting with the endpoint after the current one. If another caller has just finished a
