@@ -54,7 +54,8 @@ async fn check_switchover(builder: fn([&ServerProcess; 2]) -> ClientBuilder) {
     let clients = (0..8).map(|_| builder([&first, &second]).connect());
     let clients = try_join_all(clients).await.expect("connected");
     // An open stream keeps the server draining for its full timeout.
-    let held = clients[0].lock("held").await.expect("granted");
+    let holder = clients.first().expect("a client");
+    let held = holder.lock("held").await.expect("granted");
     kill_process(Pid::from_child(&first.child), Signal::TERM).expect("the process runs");
 
     let callers = clients.iter().enumerate();
