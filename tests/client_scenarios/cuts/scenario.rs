@@ -30,6 +30,8 @@ const DISCONNECT: Duration = Duration::from_millis(50);
 const REGULAR_RENEWAL_MIN: Duration = Duration::from_secs(2);
 /// If only responses are dropped, a client can renew its lock for one lease, and the rival then waits for another.
 const RIVAL_WAIT_MAX: Duration = Duration::from_millis(3 * LEASE_MS);
+/// How long an agent gets to start and acquire its first lock. A cold JVM is slow while other suites use the CPU.
+const WARM_UP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Limits how many runs of all tests are starting a client and requesting a lock. The rest of a run mostly waits. Without this limit,
 /// bursts of runs would stall the agents for longer than a client's safety margin.
@@ -91,7 +93,7 @@ impl Stage {
         // A runtime that is still loading its code would distort the recordings.
         let timeline = Timeline::start();
         application.request("warm-up", server.address, None, &timeline);
-        timeline.wait_for(PATIENCE, is(Event::SectionStarted)).await;
+        timeline.wait_for(WARM_UP_TIMEOUT, is(Event::SectionStarted)).await;
         assert!(
             timeline.has(&Event::SectionStarted),
             "{api}: the agent got no lock\n{timeline}\n{}",

@@ -42,6 +42,8 @@ TIMEOUT_SECONDS = 60
 NO_RESULT = "the program hangs or has crashed"
 # A client gives up after about 5 s, so a burst of requests must not keep it busy for that long.
 PROBES_PER_AGENT_MAX = 4
+# The same applies to CLI processes, which compete for the CPU with each other and with the server.
+COMMANDS_MAX = 8
 
 
 @dataclass(frozen=True)
@@ -243,10 +245,10 @@ class SettingsTest(unittest.TestCase):
                 attempts.append(attempt)
                 variables = repr(self.environment_of(attempt))
                 by_variables.setdefault(variables, []).append(attempt)
-            for group in by_variables.values():
-                if client == COMMAND:
-                    tasks.create_task(self.try_commands(group))
-                else:
+            if client == COMMAND:
+                tasks.create_task(self.try_commands(attempts))
+            else:
+                for group in by_variables.values():
                     tasks.create_task(self.try_agent(client, group, starts))
         return attempts
 
@@ -319,10 +321,10 @@ class SettingsTest(unittest.TestCase):
             attempt.output = output
 
     async def try_commands(self, attempts: list[Attempt]) -> None:
-        probes = asyncio.Semaphore(PROBES_PER_AGENT_MAX)
+        running = asyncio.Semaphore(COMMANDS_MAX)
 
         async def probe(attempt: Attempt) -> None:
-            async with probes:
+            async with running:
                 await self.try_command(attempt)
 
         await asyncio.gather(*map(probe, attempts))
